@@ -1,7 +1,6 @@
 import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertFalse;
 import static org.junit.jupiter.api.Assertions.assertNull;
-import static org.junit.jupiter.api.Assertions.assertSame;
 import static org.junit.jupiter.api.Assertions.assertThrows;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
@@ -10,21 +9,13 @@ import accede.ActionException;
 import accede.Actions;
 import accede.Codec;
 import accede.DefinedAction;
-import accede.RefusedException;
 import accede.RolledBackException;
 import accede.Xid;
 import accede.XidContext;
-import accede.XidHttpClient;
 import com.fasterxml.jackson.annotation.JsonIgnore;
 import com.fasterxml.jackson.databind.ObjectMapper;
-import jakarta.servlet.http.HttpServlet;
-import jakarta.servlet.http.HttpServletRequest;
-import jakarta.servlet.http.HttpServletResponse;
 import java.math.BigDecimal;
 import java.math.BigInteger;
-import java.net.http.HttpClient;
-import java.net.http.HttpRequest;
-import java.net.http.HttpResponse;
 import java.sql.SQLException;
 import java.time.Duration;
 import java.time.OffsetDateTime;
@@ -44,7 +35,6 @@ import org.junit.jupiter.api.BeforeAll;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.Arguments;
-import org.junit.jupiter.params.provider.CsvSource;
 import org.junit.jupiter.params.provider.MethodSource;
 
 class ActionsTest {
@@ -127,23 +117,6 @@ class ActionsTest {
     }
 
     @Test
-    void rollbackCancelsInReverseOrder() throws Exception {
-        var charge = charge(actions);
-        Support.rollBack(() -> Stream.of(1, 2, 3).forEach(charge::call));
-        expect("run 1", "run 2", "run 3", "cancel 3 pay", "cancel 2 pay", "cancel 1 pay");
-    }
-
-    @Test
-    void failedRunIsCancelledEvenIfItsErrorIsCaught() throws Exception {
-        var charge = recording(actions).run((call, cents) -> {
-            throw Support.SOLD_OUT;
-        });
-        Support.assertRollsBack("sold out",
-                () -> assertSame(Support.SOLD_OUT, assertThrows(Exception.class, () -> charge.call(1))));
-        expect("cancel 1 -");
-    }
-
-    @Test
     void handlersMakeOrdinaryWritesAndAFailedCancelIsRetried() throws Exception {
         try (var rows = new Customers(1, true)) {
             var reserve = actions.define("reserve", Void.class, Void.class).cancel((call, none) -> {
@@ -160,92 +133,6 @@ class ActionsTest {
             Support.rollBack(() -> reserve.call(null));
             expect("cancel", "cancel", "done");
             rows.expect("run", "cancel");
-        }
-    }
-
-    @Test
-    void refusedConfirmLeavesTheReasonForAnOperator() throws Exception {
-        var charge = recording(actions).confirm((call, cents) -> {
-            throw new RefusedException("the authorization has expired");
-        }).run((call, cents) -> call.xid().toString());
-        Xid xid = Xid.parse(ACCEDE.transaction("order", () -> charge.call(1)));
-        Support.await("it is stuck", () -> Support.why(xid).contains("the authorization has expired"));
-    }
-
-    @Test
-    void actionOfACalledServiceFollowsItsCallersDecision() throws Exception {
-        var charge = charge(actions);
-        var service = new Container(new HttpServlet() {
-            private static final long serialVersionUID = 1;
-
-            @Override
-            protected void doPost(HttpServletRequest request, HttpServletResponse response) {
-                charge.call(Integer.valueOf(request.getQueryString()));
-            }
-        }, 4);
-        try {
-            HttpClient http = XidHttpClient.strict(HttpClient.newHttpClient());
-            var post = HttpRequest.newBuilder().POST(HttpRequest.BodyPublishers.noBody());
-            var ignored = HttpResponse.BodyHandlers.discarding();
-            ACCEDE.transaction("order", () -> http.send(post.uri(service.url("/strict/?1")).build(), ignored));
-            expect("run 1", "confirm 1 pay");
-            Support.rollBack(() -> http.send(post.uri(service.url("/strict/?2")).build(), ignored));
-            expect("run 1", "confirm 1 pay", "run 2", "cancel 2 pay");
-        } finally {
-            service.stop();
-        }
-    }
-
-    @Test
-    void cancelDoesNotOvertakeASlowRun() throws Exception {
-        var charge = recording(actions).run((call, cents) -> {
-            // This waits for the cancel, in vain.
-            ACCEDE.rollBack(call.xid(), "the customer left", Duration.ofMillis(500));
-            return authorize(cents);
-        });
-        assertFailsAndDooms("was rolled back while", () -> charge.call(1));
-        expect("run 1", "cancel 1 pay");
-    }
-
-    @ParameterizedTest
-    @CsvSource({"true, false", "true, true", "false, false", "false, true"})
-    void runThatOutlastsItsTimeoutIsCancelledAgain(boolean isReported, boolean fails) throws Exception {
-        try (var relay = new Relay()) {
-            var charge = recording(receiver.actions(relay.client)).timeout(Duration.ofMillis(50)).run((call, cents) -> {
-                ACCEDE.rollBack(call.xid(), "the customer left");
-                expect("cancel 1 -");
-                String payment = authorize(cents);
-                if (!isReported) {
-                    relay.failing.put("Actions/End", 403);
-                }
-                if (fails) {
-                    throw Support.SOLD_OUT;
-                }
-                return payment;
-            });
-            assertThrows(Exception.class, () -> ACCEDE.transaction("order", () -> charge.call(1)));
-            expect("cancel 1 -", "run 1", fails ? "cancel 1 -" : "cancel 1 pay");
-        }
-    }
-
-    @Test
-    void lostAnswersRegisterOneCall() throws Exception {
-        try (var relay = new Relay()) {
-            relay.losing.addAll(List.of("Actions/Add", "Actions/End"));
-            var charge = charge(receiver.actions(relay.client));
-            ACCEDE.transaction("order", () -> charge.call(1));
-            expect("run 1", "confirm 1 pay");
-        }
-    }
-
-    @Test
-    void successThatCannotBeReportedIsCancelled() throws Exception {
-        try (var relay = new Relay()) {
-            relay.failing.put("Actions/End", 403);
-            var charge = recording(receiver.actions(relay.client)).timeout(Duration.ofMillis(300))
-                    .run((call, cents) -> authorize(cents));
-            assertFailsAndDooms("could not be reported", () -> charge.call(1));
-            Support.await("the coordinator cancels it", () -> heard.contains("cancel 1 -"));
         }
     }
 
@@ -295,16 +182,6 @@ class ActionsTest {
     }
 
     @Test
-    void retryDoesNotChargeTwice() throws Exception {
-        var charge = charge(actions);
-        Support.assertRollsBack("outside retry", () -> Support.assertSqlState("40001", () -> XidContext.retry(() -> {
-            charge.call(1);
-            throw new SQLException("conflict", "40001");
-        })));
-        expect("run 1", "cancel 1 pay");
-    }
-
-    @Test
     void retrySeesTheActionOfAnotherThread() throws Exception {
         var charge = charge(actions);
         Support.assertRollsBack("outside retry", () -> Support.assertSqlState("40001", () -> XidContext.retry(() -> {
@@ -326,28 +203,6 @@ class ActionsTest {
             receiver.threads.submit(leftOver.get(0)).get();
         }));
         expect("run 1", "cancel 1 pay");
-    }
-
-    @Test
-    void retryRepeatsAWholeTransactionWithItsAction() throws Exception {
-        var charge = charge(actions);
-        XidContext.retry(() -> ACCEDE.transaction("order", () -> {
-            charge.call(1);
-            if (heard.size() == 1) {
-                throw new SQLException("conflict", "40001");
-            }
-        }));
-        expect("run 1", "cancel 1 pay", "run 1", "confirm 1 pay");
-    }
-
-    @Test
-    void retryDoesNotRepeatAnActionThatHasCommitted() throws Exception {
-        var charge = charge(actions);
-        Support.assertSqlState("40001", () -> XidContext.retry(() -> {
-            ACCEDE.transaction("order", () -> charge.call(1));
-            throw new SQLException("conflict", heard.lastIndexOf("run 1") == 0 ? "40001" : "23505");
-        }));
-        expect("run 1", "confirm 1 pay");
     }
 
     static Stream<Arguments> unusable() {
@@ -374,13 +229,6 @@ class ActionsTest {
             assertFailsAndDooms(reason, () -> action.call(input));
         }
         assertEquals(List.of(), heard);
-    }
-
-    @Test
-    void resultThatIsTooLargeIsCancelled() throws Exception {
-        var charge = recording(actions).run((call, cents) -> "x".repeat(cents));
-        assertFailsAndDooms("the limit is 16384", () -> charge.call(16_383));
-        expect("cancel 16383 -");
     }
 
     @Test

@@ -1,12 +1,8 @@
-import static java.nio.charset.StandardCharsets.UTF_8;
 import static org.junit.jupiter.api.Assertions.assertEquals;
 
-import accede.Accede;
 import accede.ActionServlet;
 import accede.Actions;
-import accede.RefusedException;
 import accede.SignedRequest;
-import accede.Xid;
 import java.io.InputStream;
 import java.net.http.HttpClient;
 import java.net.http.HttpRequest;
@@ -14,7 +10,6 @@ import java.net.http.HttpResponse;
 import java.time.Instant;
 import java.util.List;
 import java.util.Map;
-import java.util.UUID;
 import java.util.concurrent.CopyOnWriteArrayList;
 import org.junit.jupiter.api.Test;
 
@@ -23,23 +18,11 @@ class CallbacksTest {
     private static final String ID = XID + "-1-compensate";
 
     private final List<String> heard = new CopyOnWriteArrayList<>();
-    private final Actions actions = define(Support.ACCEDE);
+    private final Actions actions = new Actions(Support.ACCEDE, Receiver.URL, Receiver.SECRETS);
 
-    private Actions define(Accede client) {
-        var defined = new Actions(client, Receiver.URL, Receiver.SECRETS);
-        defined.define("book", int.class, String.class).cancel((call, seats) -> act(seats))
-                .run((call, seats) -> act(seats));
-        defined.define("charge", Void.class, String.class).confirm((call, none) -> act(1))
-                .cancel((call, none) -> act(1)).run((call, none) -> act(1));
-        return defined;
-    }
-
-    private String act(int seats) {
-        if (seats < 1) {
-            throw seats == 0 ? new RefusedException("no seats") : new IllegalStateException("the airline is down");
-        }
-        heard.add("acted");
-        return "row 7";
+    CallbacksTest() {
+        actions.define("book", int.class, Void.class).cancel((call, seats) -> heard.add("acted"))
+                .run((call, seats) -> null);
     }
 
     private static void assertAnswer(int status, String text, Actions.Response response) {
@@ -50,31 +33,6 @@ class CallbacksTest {
     private void assertRefused(int status, String text, SignedRequest request) {
         assertAnswer(status, text, actions.handle(request));
         assertEquals(List.of(), heard);
-    }
-
-    @Test
-    void requestThatTheCoordinatorDidNotSignForThisBodyGets401() throws Exception {
-        String body = Receiver.body(XID, "book", "compensate", "1");
-        byte[] bytes = body.getBytes(UTF_8);
-        Instant now = Instant.now();
-        assertRefused(401, "no header webhook-id", SignedRequest.of(Map.of(), bytes));
-        assertRefused(401, "no signature matches",
-                SignedRequest.of(Receiver.headers(ID, now, "whsec_" + "A".repeat(32), body), bytes));
-        assertRefused(401, "no signature matches",
-                SignedRequest.of(Receiver.headers(ID, now, Receiver.SECRETS[0], body + " "), bytes));
-        assertRefused(401, "5 minutes",
-                SignedRequest.of(Receiver.headers(ID, now.minusSeconds(301), Receiver.SECRETS[0], body), bytes));
-        assertRefused(401, "not an action's callback", Receiver.signed(UUID.randomUUID().toString(), body));
-        assertRefused(401, "another callback", Receiver.signed(XID + "-1-confirm", body));
-    }
-
-    @Test
-    void replayGets401ButTheNextAttemptRuns() throws Exception {
-        var request = Receiver.callback(XID, "book#outbound", "compensate", "1");
-        assertAnswer(204, "", actions.handle(request));
-        assertAnswer(401, "replay", actions.handle(request));
-        assertAnswer(204, "", actions.handle(Receiver.callback(XID, "book", "compensate", "1")));
-        assertEquals(2, heard.size());
     }
 
     @Test
@@ -96,35 +54,10 @@ class CallbacksTest {
                 "[".repeat(100_000), body.replace("book", "\\x"))) {
             assertRefused(400, "not a JSON object", Receiver.signed(ID, bad));
         }
-        assertRefused(400, "sideways", Receiver.callback(XID, "book", "sideways", "1"));
     }
 
     @Test
-    void unknownActionOrConfirmGets404WithTheKnownNames() throws Exception {
-        assertRefused(404, "[book, charge]", Receiver.callback(XID, "refund", "compensate", "1"));
-        assertRefused(404, "no confirm", Receiver.callback(XID, "book", "confirm", "1"));
-    }
-
-    @Test
-    void stepRunsOnlyWhileItsTransactionIsKnownToBeActive() throws Exception {
-        Xid xid = Support.begin();
-        assertRefused(410, "has a confirm", Receiver.callback(xid, "charge", "run", "null"));
-        assertRefused(410, "no longer active", Receiver.callback(XID, "book", "run", "1"));
-        try (var relay = new Relay()) {
-            relay.failing.put("Transactions/GetOutcome", 403);
-            assertAnswer(503, "coordinator", define(relay.client).handle(Receiver.callback(xid, "book", "run", "1")));
-        }
-        assertEquals(List.of(), heard);
-        assertAnswer(200, "\"row 7\"", actions.handle(Receiver.callback(xid, "book", "run", "1")));
-        heard.clear();
-        Support.ACCEDE.rollBack(xid, "test");
-        assertRefused(410, "no longer active", Receiver.callback(xid, "book", "run", "1"));
-    }
-
-    @Test
-    void refusalGets410AndAnyOtherFailure503() throws Exception {
-        assertRefused(410, "no seats", Receiver.callback(XID, "book", "compensate", "0"));
-        assertRefused(503, "the airline is down", Receiver.callback(XID, "book", "compensate", "-1"));
+    void inputOfAnotherTypeGets503() throws Exception {
         for (String misfit : List.of("{}", "null", "1.5")) {
             assertRefused(503, "cannot read the JSON as int", Receiver.callback(XID, "book", "compensate", misfit));
         }

@@ -58,6 +58,7 @@ class ChecksTest {
     void callThatMayWriteMustConfirmTheXid() throws Exception {
         ACCEDE.transaction("passes", () -> {
             STRICT.send(request("POST", "200"), BodyHandlers.discarding());
+            STRICT.send(request("POST", "307"), BodyHandlers.discarding());
             STRICT.send(request("GET", "unjoined"), BodyHandlers.discarding());
             XidContext.local(() -> STRICT.send(request("POST", "unjoined"), BodyHandlers.discarding()));
         });
@@ -131,5 +132,21 @@ class ChecksTest {
         Callable<Xid> begin = () -> ACCEDE.transaction("next", Support::xid);
         assertEquals(!Support.CHECKS, borrowed.equals(XidContext.with(borrowed, () -> XidContext.carry(begin)).call()));
         ACCEDE.commit(borrowed);
+    }
+
+    @Test
+    void neitherARollbackNorAStoredKeyPassesForTheRepeatOfAConflict() {
+        try (var rows = new Customers(1, false)) {
+            Action<Exception> swallow = () -> {
+                try (var connection = rows.source.getConnection()) {
+                    Support.assertSqlState("40001", () -> connection.createStatement()
+                            .execute("DO $$ BEGIN RAISE serialization_failure; END $$"));
+                    connection.rollback();
+                    connection.setAutoCommit(true);
+                }
+            };
+            Support.assertCheckedInTransaction("was not repeated",
+                    () -> ACCEDE.transaction("order", Key.of(rows.email(""), "tea").database(rows.source), swallow));
+        }
     }
 }

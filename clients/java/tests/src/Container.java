@@ -18,6 +18,10 @@ final class Container {
     private final Tomcat tomcat = new Tomcat();
 
     Container(Servlet servlet, int threads) {
+        this(servlet, threads, new XidFilter());
+    }
+
+    Container(Servlet servlet, int threads, XidFilter any) {
         TOMCAT_LOG.setUseParentHandlers(false);
         try {
             tomcat.setBaseDir(Files.createTempDirectory("tomcat").toString());
@@ -36,7 +40,7 @@ final class Container {
                 var once = servlets.addFilter("once", new XidFilter());
                 once.setAsyncSupported(true);
                 once.addMappingForUrlPatterns(EnumSet.of(DispatcherType.REQUEST), true, "/once/*");
-                Map.of("any", new XidFilter(), "strict", XidFilter.strict().localByDefault()).forEach((path, each) -> {
+                Map.of("any", any, "strict", XidFilter.strict().localByDefault()).forEach((path, each) -> {
                     var filter = servlets.addFilter(path, each);
                     filter.setAsyncSupported(true);
                     filter.addMappingForUrlPatterns(EnumSet.allOf(DispatcherType.class), true, "/" + path + "/*");

@@ -112,6 +112,11 @@ class ExtensionTest {
     }
 
     @Test
+    void checksAreOn() {
+        assertThrows(IllegalStateException.class, () -> Key.of("17", null));
+    }
+
+    @Test
     void failedStartShowsWhy() {
         Support.assertContains("sideways",
                 assertThrows(IllegalStateException.class, () -> AccedeEnv.start("", "sideways")).getMessage());

@@ -3,6 +3,7 @@ import static org.junit.jupiter.api.Assertions.assertThrows;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
 import accede.Actions;
+import accede.Outcome;
 import accede.StrictCall;
 import accede.Xid;
 import accede.XidClientInterceptor;
@@ -250,5 +251,29 @@ class GrpcTest {
         }
         Support.assertCheckedInTransaction("without confirming",
                 () -> Support.assertChecked("ABORTED", () -> call(STRICT, "tea")));
+    }
+
+    @Test
+    @Tag("checks")
+    void failureAfterAWriteRollsBackOrElseIsReplaced() throws Exception {
+        try (var relay = new Relay()) {
+            serve(new XidServerInterceptor().client(relay.client), (code, response) -> {
+                rows.insert(Support.xid().toString());
+                if (code.equals("UNKNOWN")) {
+                    throw Support.SOLD_OUT;
+                }
+                response.onError(Status.Code.valueOf(code).toStatus().asException());
+            });
+            Support.assertCheckedInTransaction("NOT_FOUND", () -> failure(STRICT, "NOT_FOUND"));
+            for (String code : new String[] {"UNAVAILABLE", "UNKNOWN"}) {
+                relay.failing.clear();
+                Support.rollBack(() -> {
+                    assertEquals(code, failure(STRICT, code).getCode().name());
+                    assertEquals(Outcome.ROLLED_BACK, Support.ACCEDE.outcome(Support.xid()));
+                });
+                relay.failing.put("Transactions/RollBack", 503);
+                Support.assertRollsBack("ABORTED", () -> failure(new XidClientInterceptor(), code));
+            }
+        }
     }
 }

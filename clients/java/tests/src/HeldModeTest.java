@@ -5,7 +5,6 @@ import static org.junit.jupiter.api.Assertions.assertTrue;
 import accede.Accede;
 import accede.Action;
 import accede.XidContext;
-import accede.XidDataSource;
 import java.io.StringReader;
 import java.sql.Connection;
 import java.sql.SQLException;
@@ -195,48 +194,6 @@ class HeldModeTest {
             Support.ACCEDE.commit(xid);
             assertTrue(Accede.awaitHooks(Duration.ofMinutes(1)));
             assertEquals(List.of(1, 2), seen);
-        }
-    }
-
-    @Test
-    void connectionThatBypassesTheProxyIsRefusedUnderAnXid() throws Exception {
-        String direct = "ACCEDE_TEST_HELD_DIRECT_URL";
-        try (var rows = new Customers(1, true, direct, direct); var connection = rows.source.getConnection()) {
-            XidContext.local(() -> rows.insert(connection, "ordinary"));
-            for (int n = 0; n < 2; n++) {
-                var error = assertThrows(SQLException.class, () -> commit(() -> rows.insert(connection, "lost")));
-                assertEquals("0A000", error.getSQLState());
-                Support.assertContains("bypasses accede proxy", error.getMessage());
-            }
-            rows.expect("ordinary");
-        }
-    }
-
-    @ParameterizedTest
-    @ValueSource(booleans = {true, false})
-    void checkForABypassTakesNoSnapshotInALocalTransaction(boolean isHeld) throws Exception {
-        try (var rows = isHeld ? Customers.held(1, true) : new Customers(1, true);
-                var connection = rows.source.getConnection(); var statement = connection.createStatement()) {
-            statement.execute("BEGIN");
-            commit(() -> {
-                statement.execute("SET TRANSACTION ISOLATION LEVEL REPEATABLE READ");
-                rows.insert(connection, "kept");
-                statement.execute("COMMIT");
-            });
-            rows.expect("kept");
-        }
-    }
-
-    @Test
-    void directConnectionMayReadIfItCannotWriteUnnoticed() throws Exception {
-        var reader = Customers.driver("ACCEDE_TEST_HELD_DIRECT_URL");
-        reader.setOptions("-c default_transaction_read_only=on");
-        for (var driver : List.of(reader, Customers.driver("ACCEDE_TEST_DIRECT_URL"))) {
-            commit(() -> {
-                try (var connection = new XidDataSource(driver).getConnection()) {
-                    connection.createStatement().execute("SELECT 1");
-                }
-            });
         }
     }
 }

@@ -5,9 +5,12 @@ import static org.junit.jupiter.api.Assertions.assertThrows;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
 import accede.Action;
+import accede.Outcome;
 import accede.StrictCall;
 import accede.Xid;
 import accede.XidContext;
+import accede.XidFilter;
+import accede.XidHttpClient;
 import jakarta.servlet.AsyncContext;
 import jakarta.servlet.DispatcherType;
 import jakarta.servlet.ServletException;
@@ -15,6 +18,8 @@ import jakarta.servlet.http.HttpServlet;
 import jakarta.servlet.http.HttpServletRequest;
 import jakarta.servlet.http.HttpServletResponse;
 import java.io.IOException;
+import java.io.StringReader;
+import java.net.URI;
 import java.net.http.HttpClient;
 import java.net.http.HttpRequest;
 import java.net.http.HttpResponse;
@@ -31,8 +36,10 @@ import org.junit.jupiter.api.AfterEach;
 import org.junit.jupiter.api.BeforeEach;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.params.ParameterizedTest;
+import org.junit.jupiter.params.provider.EnumSource;
 import org.junit.jupiter.params.provider.MethodSource;
 import org.junit.jupiter.params.provider.ValueSource;
+import org.postgresql.PGConnection;
 
 class HeldResponseTest {
     private static final int MIB = 1 << 20;
@@ -393,5 +400,99 @@ class HeldResponseTest {
         var body = CLIENT.send(HttpRequest.newBuilder(CONTAINER.url("/any/")).build(), BodyHandlers.ofLines()).body();
         hasArrived.countDown();
         assertEquals(0, body.count());
+    }
+
+    static Stream<Handler> failures() {
+        return Stream.of(
+                (request, response) -> response.sendError(503),
+                (request, response) -> request.startAsync().setTimeout(1),
+                (request, response) -> {
+                    throw Support.SOLD_OUT;
+                });
+    }
+
+    @ParameterizedTest
+    @MethodSource("failures")
+    void failureAfterAWriteRollsBackOrElseIsReplaced(Handler fail) throws Exception {
+        HttpRequest failing = request((request, response) -> {
+            rows.insert(request.getQueryString());
+            fail.handle(request, response);
+        });
+        var copy = HttpRequest.newBuilder(failing, (name, value) -> true);
+        try (var relay = new Relay()) {
+            var relayed = new Container(new Service(), 2, new XidFilter().client(relay.client));
+            try {
+                relay.failing.put("Transactions/RollBack", 503);
+                assertReplaced("must roll back",
+                        CLIENT.send(copy.uri(relayed.url("/any/?first")).build(), BodyHandlers.ofString()));
+                assertEquals(List.of("Transactions/RollBack"), relay.calls);
+            } finally {
+                relayed.stop();
+            }
+        }
+        var response = CLIENT.send(copy.uri(CONTAINER.url("/any/?second")).build(), BodyHandlers.ofString());
+        assertTrue(response.statusCode() >= 500);
+        Support.assertContains("POST /any/ wrote, and then", Support.why(xid));
+    }
+
+    @Test
+    void streamThatIsAbortedAfterAWriteRollsBack() {
+        assertThrows(IOException.class, () -> post((request, response) -> {
+            rows.insert("undone");
+            response.getOutputStream().write(new byte[2 * MIB]);
+            response.setStatus(500);
+        }));
+        assertEquals(Outcome.ROLLED_BACK, Support.ACCEDE.outcome(xid));
+    }
+
+    private void assertWritten(String expected, Action<Exception> work) throws Exception {
+        var answer = post((request, response) -> {
+            response.addHeader("x-accede-written", "forwarded");
+            work.run();
+        });
+        assertEquals(200, answer.statusCode(), answer.body());
+        assertEquals(List.of(expected), answer.headers().allValues("x-accede-written"));
+    }
+
+    @Test
+    void copyAndLenientCallsCountAsWrites() throws Exception {
+        assertWritten("1", () -> {
+            try (var connection = rows.source.getConnection()) {
+                connection.setAutoCommit(true);
+                connection.unwrap(PGConnection.class).getCopyAPI()
+                        .copyIn("COPY customer (email) FROM STDIN", new StringReader(rows.email("copied")));
+            }
+        });
+        try (var peer = new Peer()) {
+            var lenient = new XidHttpClient(CLIENT);
+            var call = HttpRequest.newBuilder(URI.create(peer.url("200")));
+            assertWritten("0", () -> lenient.send(call.GET().build(), BodyHandlers.discarding()));
+            assertWritten("1", () -> lenient.send(call.DELETE().build(), BodyHandlers.discarding()));
+        }
+    }
+
+    @ParameterizedTest
+    @EnumSource(names = {"MYSQL", "MARIADB_PREPARED"})
+    void onlyCommittedRowsCountAsWritesOnMySql(Items.Driver driver) throws Exception {
+        try (var items = new Items(driver, Items.PROXY, 1)) {
+            assertWritten("0", () -> {
+                try (var connection = items.source.getConnection()) {
+                    XidContext.local(() -> items.add(connection, "local"));
+                    items.run(connection, "DELETE FROM item WHERE name = 'absent'");
+                    connection.setAutoCommit(false);
+                    items.add(connection, "dropped");
+                    connection.rollback();
+                    items.run(connection, "SELECT * FROM item FOR UPDATE");
+                    connection.commit();
+                }
+            });
+            assertWritten("1", () -> items.run("DELETE FROM item"));
+            assertWritten("1", () -> {
+                try (var connection = items.begin()) {
+                    items.add(connection, "kept");
+                    connection.commit();
+                }
+            });
+        }
     }
 }

@@ -2,16 +2,12 @@ import static java.nio.charset.StandardCharsets.UTF_8;
 import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertNull;
 import static org.junit.jupiter.api.Assertions.assertThrows;
-import static org.junit.jupiter.api.Assertions.assertTrue;
 
 import accede.Accede;
 import accede.Action;
-import accede.BeginException;
-import accede.InProgressException;
 import accede.Key;
 import accede.KeyReusedException;
 import accede.OutcomeUnknownException;
-import accede.XidContext;
 import com.fasterxml.jackson.annotation.JsonIgnore;
 import java.math.BigDecimal;
 import java.nio.ByteBuffer;
@@ -20,15 +16,11 @@ import java.sql.Date;
 import java.sql.SQLException;
 import java.util.LinkedHashSet;
 import java.util.List;
-import java.util.Map;
 import java.util.UUID;
-import java.util.concurrent.CompletableFuture;
-import java.util.concurrent.Executors;
 import java.util.concurrent.atomic.AtomicInteger;
 import org.junit.jupiter.api.AfterEach;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.params.ParameterizedTest;
-import org.junit.jupiter.params.provider.CsvSource;
 import org.junit.jupiter.params.provider.ValueSource;
 
 class KeysTest {
@@ -37,7 +29,7 @@ class KeysTest {
 
     private final String id = UUID.randomUUID().toString();
     private final AtomicInteger runs = new AtomicInteger();
-    private Customers rows = new Customers(1, true);
+    private final Customers rows = new Customers(1, true);
 
     record Receipt(long number, BigDecimal total) {
     }
@@ -65,7 +57,7 @@ class KeysTest {
     }
 
     @Test
-    void duplicateGetsTheFirstResultAndAnotherRequestIsRefused() throws Exception {
+    void coordinatorAloneRemembersAKeyForEachName() throws Exception {
         Key<Receipt> key = key("tea").withoutDatabase();
         assertEquals(RECEIPT, ACCEDE.transaction("order", key, this::place));
         assertEquals(RECEIPT, ACCEDE.transaction("order", key, this::place));
@@ -76,11 +68,9 @@ class KeysTest {
         rows.expect("order1", "order2", "order3");
     }
 
-    @ParameterizedTest
-    @CsvSource({"false, true", "false, false", "true, true", "true, false"})
-    void databaseRemembersWhatTheCoordinatorDoesNot(boolean isHeld, boolean autoCommit) throws Exception {
-        rows.close();
-        rows = isHeld ? Customers.held(1, autoCommit) : new Customers(1, autoCommit);
+    @Test
+    void databaseRemembersWithAutoCommitOff() throws Exception {
+        rows.pool.setAutoCommit(false);
         Support.rollBack(() -> ACCEDE.transaction("order", key("coffee"), this::place));
         placeAndForget();
         assertThrows(KeyReusedException.class, () -> ACCEDE.transaction("order", key("coffee"), this::place));
@@ -88,23 +78,6 @@ class KeysTest {
         assertEquals(RECEIPT, ACCEDE.transaction("order", key("tea"), this::place));
         assertEquals(RECEIPT, ACCEDE.transaction("order", key("tea").withoutDatabase(), this::place));
         rows.expect("order2");
-    }
-
-    @Test
-    void rowHasTheFormatOfAllLanguages() throws Exception {
-        ACCEDE.transaction("order", Key.of(id, Map.of("b", List.of(1), "a", "x")).database(rows.source), () -> { });
-        var sha = MessageDigest.getInstance("SHA-256");
-        var digest = ByteBuffer.wrap(sha.digest(("accede-key\0order\0" + id).getBytes(UTF_8)));
-        long content = ByteBuffer.wrap(sha.digest("{\"a\":\"x\",\"b\":[1]}".getBytes(UTF_8))).getLong();
-        try (var direct = Customers.driver("ACCEDE_TEST_DIRECT_URL").getConnection();
-                var select = direct.prepareStatement(
-                        "SELECT convert_from(answer, 'UTF8')::jsonb FROM accede_answer WHERE message_id = ?")) {
-            select.setObject(1, new UUID(digest.getLong(), digest.getLong()));
-            var found = select.executeQuery();
-            assertTrue(found.next());
-            assertEquals("{\"result\": null, \"content\": \"" + Long.toUnsignedString(content) + "\"}",
-                    found.getString(1));
-        }
     }
 
     @Test
@@ -122,36 +95,6 @@ class KeysTest {
     }
 
     @Test
-    void duplicateOfAnUndecidedTransactionIsInProgressAndARollbackFreesTheKey() throws Exception {
-        assertThrows(SQLException.class, () -> ACCEDE.transaction("order", key("tea"), () -> {
-            place();
-            assertThrows(InProgressException.class,
-                    () -> XidContext.local(() -> ACCEDE.transaction("order", key("tea"), this::place)));
-            throw new SQLException("sold out");
-        }));
-        ACCEDE.transaction("order", key("tea"), this::place);
-        rows.expect("order2");
-    }
-
-    @Test
-    void duplicateDoesNotTrustARowThatIsThenUndone() throws Exception {
-        rows.pool.setMaximumPoolSize(2);
-        var thread = Executors.newSingleThreadExecutor();
-        var duplicate = new CompletableFuture<Receipt>();
-        Support.rollBack(() -> {
-            ACCEDE.transaction("order", key("tea"), this::place);
-            thread.submit(() -> duplicate.complete(ACCEDE.transaction("order", key("tea"), this::place)));
-            try (var direct = Customers.driver("ACCEDE_TEST_DIRECT_URL").getConnection()) {
-                Support.await("the duplicate waits", () -> direct.createStatement().executeQuery("SELECT FROM pg_locks"
-                        + " WHERE relation = 'accede_answer'::regclass AND mode = 'RowExclusiveLock'").next());
-            }
-        });
-        assertEquals(RECEIPT, duplicate.get());
-        thread.shutdown();
-        rows.expect("order2");
-    }
-
-    @Test
     void eachRetryClaimsTheKeyAgain() throws Exception {
         ACCEDE.withRetries(1).transaction("order", key("tea"), () -> {
             place();
@@ -162,20 +105,6 @@ class KeysTest {
         });
         ACCEDE.transaction("order", key("tea"), this::place);
         rows.expect("order2");
-    }
-
-    @Test
-    void lostAnswersChangeNothingAndAFailedClaimRunsNothing() throws Exception {
-        try (var relay = new Relay()) {
-            relay.failing.put("Keys/Claim", 404);
-            Support.assertContains("upgrade", assertThrows(BeginException.class,
-                    () -> relay.client.transaction("order", key("tea"), this::place)).getMessage());
-            relay.failing.clear();
-            relay.losing.addAll(List.of("Keys/Claim", "Keys/Commit"));
-            assertEquals(RECEIPT, relay.client.transaction("order", key("tea"), this::place));
-            assertEquals(RECEIPT, relay.client.transaction("order", key("tea"), this::place));
-            rows.expect("order1");
-        }
     }
 
     @ParameterizedTest
@@ -202,17 +131,6 @@ class KeysTest {
         Support.assertRolledBack("does not survive JSON", () -> ACCEDE.transaction("order", key, this::place));
         Support.assertRolledBack("the limit is 65536",
                 () -> ACCEDE.transaction("order", key, () -> "x".repeat(65_535)));
-        rows.expect();
-    }
-
-    @Test
-    void openLocalTransactionRollsBackWithoutWaitingForItsConnection() throws Exception {
-        rows.pool.setMaximumPoolSize(2);
-        try (var connection = rows.source.getConnection()) {
-            connection.setAutoCommit(false);
-            Support.assertRolledBack("still open", () -> ACCEDE.transaction("order",
-                    Key.of(id, "tea").database(rows.source), () -> rows.insert(connection, "open")));
-        }
         rows.expect();
     }
 

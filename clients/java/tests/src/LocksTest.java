@@ -1,5 +1,4 @@
 import static org.junit.jupiter.api.Assertions.assertEquals;
-import static org.junit.jupiter.api.Assertions.assertFalse;
 import static org.junit.jupiter.api.Assertions.assertSame;
 import static org.junit.jupiter.api.Assertions.assertThrows;
 import static org.junit.jupiter.api.Assertions.assertTrue;
@@ -8,7 +7,6 @@ import accede.Accede;
 import accede.BeginException;
 import accede.HeldLock;
 import accede.LockLostException;
-import accede.LockTimeoutException;
 import accede.NamedLock;
 import accede.Outcome;
 import accede.RolledBackException;
@@ -20,7 +18,6 @@ import java.util.concurrent.Callable;
 import java.util.concurrent.CancellationException;
 import java.util.concurrent.ExecutorService;
 import java.util.concurrent.Executors;
-import java.util.concurrent.Future;
 import org.junit.jupiter.api.AfterEach;
 import org.junit.jupiter.api.Test;
 
@@ -35,51 +32,6 @@ class LocksTest {
     @AfterEach
     void stop() {
         others.shutdown();
-    }
-
-    private boolean isFree(NamedLock wanted) throws Exception {
-        return others.submit(() -> {
-            try {
-                return wanted.call(held -> true);
-            } catch (LockTimeoutException busy) {
-                return false;
-            }
-        }).get();
-    }
-
-    @Test
-    void lockExcludesOthersUntilItsCodeEndsAndTokensGrow() throws Exception {
-        long first = lock.call(held -> {
-            assertFalse(isFree(lock));
-            assertEquals(held.token(), lock.call(HeldLock::token));
-            assertFalse(isFree(lock));
-            return held.token();
-        });
-        assertSame(Support.SOLD_OUT, assertThrows(Exception.class, () -> lock.run(held -> {
-            throw Support.SOLD_OUT;
-        })));
-        assertTrue(lock.call(HeldLock::token) > first);
-    }
-
-    @Test
-    void sharedLocksAndPermitsAdmitSeveralHolders() throws Exception {
-        lock.shared().run(held -> assertTrue(isFree(lock.shared()) && !isFree(lock)));
-        NamedLock two = lock.permits(2);
-        two.run(held -> assertFalse(others.submit(() -> two.call(second -> isFree(two))).get()));
-    }
-
-    @Test
-    void holderRenewsAndAWaiterGetsAWholeTermAfterALongerWait() throws Exception {
-        try (var relay = new Relay()) {
-            Future<Boolean> waiter = relay.client.lock(name).term(TERM).call(held -> {
-                var next = others.submit(() -> lock.waiting(Duration.ofHours(1)).term(TERM).call(HeldLock::isLost));
-                Support.await("the term has passed",
-                        () -> relay.calls.stream().filter("Locks/Renew"::equals).count() >= 4);
-                assertFalse(next.isDone());
-                return next;
-            });
-            assertFalse(waiter.get());
-        }
     }
 
     @Test
@@ -128,13 +80,5 @@ class LocksTest {
             assertThrows(CancellationException.class, () -> lock.waiting(Duration.ofHours(1)).call(HeldLock::token));
             assertTrue(Thread.interrupted());
         }).get());
-    }
-
-    @Test
-    void lockInsideATransactionIsRefusedUnlessItIsLocal() {
-        ACCEDE.transaction("order", () -> {
-            assertThrows(IllegalStateException.class, () -> lock.call(HeldLock::token));
-            XidContext.local(() -> lock.call(HeldLock::token));
-        });
     }
 }

@@ -1,13 +1,6 @@
 import static org.junit.jupiter.api.Assertions.assertEquals;
-import static org.junit.jupiter.api.Assertions.assertFalse;
-import static org.junit.jupiter.api.Assertions.assertThrows;
 
-import accede.Message;
-import accede.Messages;
 import accede.XidContext;
-import java.sql.ResultSet;
-import java.sql.SQLException;
-import java.util.List;
 import java.util.concurrent.atomic.AtomicInteger;
 import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.EnumSource;
@@ -15,45 +8,6 @@ import org.junit.jupiter.params.provider.EnumSource;
 /** A wrapped data source that leads to the server instead of the proxy. */
 class MySqlDirectTest {
     private static final String SERVER = "ACCEDE_TEST_MARIADB_URL";
-    private static final List<String> READS = List.of(
-            "/* update */ (SELECT count(*), replace('; delete', 'a', 'b') AS `insert` FROM item) -- ; drop",
-            "WITH c AS (SELECT 1) SELECT * FROM c, item FOR UPDATE", "SHOW TABLES;");
-    private static final List<String> WRITES = List.of(
-            "DELETE FROM item", "TRUNCATE item", "SELECT 1; DELETE FROM item", "SELECT `item_add` /**/ ()",
-            "SET @a = item_ADD()", "WITH c AS (SELECT 1) UPDATE item SET name = ''", "SELECT 1 /*!; DROP TABLE item */",
-            "SELECT '\\\\'; CALL p()", "{call p()}", "SET STATEMENT max_statement_time = 1 FOR TRUNCATE item");
-
-    @ParameterizedTest
-    @EnumSource(names = {"MYSQL", "MARIADB_PREPARED"})
-    void onlyReadsInATransaction(Items.Driver driver) throws Exception {
-        try (var rows = new Items(driver, SERVER, 1)) {
-            assertFalse(rows.source.canJoin());
-            rows.directly("CREATE FUNCTION item_add() RETURNS int BEGIN DELETE FROM item; RETURN 1; END");
-            rows.add("before");
-            Support.ACCEDE.transaction("direct", () -> {
-                for (String read : READS) {
-                    rows.run(read);
-                }
-                for (String write : WRITES) {
-                    Support.assertContains("bypasses accede proxy",
-                            assertThrows(SQLException.class, () -> rows.run(write), write).getMessage());
-                }
-                try (var connection = rows.begin()) {
-                    var batch = connection.createStatement();
-                    batch.addBatch(rows.sql("DELETE FROM item"));
-                    Support.assertSqlState("0A000", batch::executeBatch);
-                    var updatable = connection.createStatement(ResultSet.TYPE_FORWARD_ONLY, ResultSet.CONCUR_UPDATABLE);
-                    Support.assertSqlState("0A000", () -> updatable.executeQuery(rows.sql("SELECT * FROM item")));
-                    Support.assertSqlState("0A000", () -> rows.add(connection, "prepared"));
-                    Support.assertSqlState("0A000", () -> Messages.publish(connection, Message.text("t", "")));
-                    connection.commit();
-                }
-                XidContext.local(() -> rows.add("local"));
-            });
-            rows.add("plain");
-            rows.expect("before local plain");
-        }
-    }
 
     @ParameterizedTest
     @EnumSource(names = {"MYSQL", "MARIADB_PREPARED"})

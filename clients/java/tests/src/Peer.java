@@ -13,6 +13,7 @@ import java.util.concurrent.atomic.AtomicInteger;
  * {@code /silent} get no response, {@code /cut} gets half of one, and {@code /busy} gets 503 every other time.
  * {@code /marked} gets a 404 that is rollback-only, and {@code /context} gets the request's header of that name.
  * {@code /unjoined} does not confirm the XID, and {@code /events} is a stream that never ends.
+ * {@code /busy-unwritten} also says that it has not written, and {@code /flaky} hangs up every other time.
  */
 final class Peer implements AutoCloseable {
     final AtomicInteger requests = new AtomicInteger();
@@ -42,20 +43,25 @@ final class Peer implements AutoCloseable {
         if (answer.equals("silent")) {
             return;
         }
-        if (answer.equals("hang-up")) {
+        if (answer.equals("hang-up") || answer.equals("flaky") && !wasBusy.getAndSet(!wasBusy.get())) {
             throw new IOException("hanging up");
         }
         int status = answer.matches("[0-9]+") ? Integer.parseInt(answer) : 200;
-        if (answer.equals("busy") && !wasBusy.getAndSet(!wasBusy.get())) {
+        if (answer.startsWith("busy") && !wasBusy.getAndSet(!wasBusy.get())) {
             exchange.getResponseHeaders().set("Retry-After", "0");
             status = 503;
+        }
+        if (answer.equals("busy-unwritten")) {
+            exchange.getResponseHeaders().set("x-accede-written", "0");
         }
         if (answer.equals("marked")) {
             exchange.getResponseHeaders().set("x-accede-rollback-only", "1");
             status = 404;
         }
-        if (!answer.equals("unjoined")) {
-            exchange.getResponseHeaders().set("x-accede-joined", new String(xid, StandardCharsets.UTF_8));
+        if (!answer.equals("unjoined") && status != 307) {
+            // As from a gateway that forwards the headers of its own calls.
+            exchange.getResponseHeaders().add("x-accede-joined", "0000000000000007");
+            exchange.getResponseHeaders().add("x-accede-joined", new String(xid, StandardCharsets.UTF_8));
         }
         if (answer.equals("events")) {
             exchange.getResponseHeaders().set("Content-Type", "text/event-stream");

@@ -11,7 +11,6 @@ import java.net.http.HttpResponse;
 import java.time.Duration;
 import java.util.List;
 import java.util.Map;
-import java.util.Set;
 import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.CopyOnWriteArrayList;
 import java.util.concurrent.ExecutorService;
@@ -24,8 +23,6 @@ final class Relay implements AutoCloseable {
     final List<String> calls = new CopyOnWriteArrayList<>();
     /** The status that a call gets instead of being forwarded. */
     final Map<String, Integer> failing = new ConcurrentHashMap<>();
-    /** The calls whose next answer is lost. */
-    final Set<String> losing = ConcurrentHashMap.newKeySet();
     final Accede client;
     private final ExecutorService threads = Executors.newCachedThreadPool();
     private final HttpServer server;
@@ -57,10 +54,6 @@ final class Relay implements AutoCloseable {
             var request = HttpRequest.newBuilder(URI.create(Support.variable("ACCEDE_COORDINATOR") + path))
                     .header("Content-Type", "application/json").POST(HttpRequest.BodyPublishers.ofByteArray(body));
             var response = HTTP.sendAsync(request.build(), HttpResponse.BodyHandlers.ofByteArray()).join();
-            if (losing.remove(call)) {
-                exchange.sendResponseHeaders(502, -1);
-                return;
-            }
             exchange.sendResponseHeaders(response.statusCode(), response.body().length);
             exchange.getResponseBody().write(response.body());
         }

@@ -7,6 +7,7 @@ import static org.junit.jupiter.api.Assertions.assertTrue;
 import static org.junit.jupiter.api.Assertions.fail;
 
 import accede.Accede;
+import accede.Action;
 import accede.BeginException;
 import accede.Outcome;
 import accede.OutcomeUnknownException;
@@ -19,6 +20,8 @@ import java.util.concurrent.Callable;
 import java.util.concurrent.CancellationException;
 import java.util.concurrent.CompletableFuture;
 import org.junit.jupiter.api.Test;
+import org.junit.jupiter.params.ParameterizedTest;
+import org.junit.jupiter.params.provider.ValueSource;
 
 class TransactionTest {
     private final Accede accede = Support.ACCEDE;
@@ -127,18 +130,21 @@ class TransactionTest {
         assertNotEquals(xid, leaked.call());
     }
 
-    @Test
-    void innerTransactionThatIsStillRunningRollsBack() {
+    @ParameterizedTest
+    @ValueSource(booleans = {true, false})
+    void innerTransactionThatIsStillRunningRollsBack(boolean isBorrowed) {
         var entered = new CompletableFuture<Void>();
         var release = new CompletableFuture<Void>();
+        Action<Exception> detach = () -> {
+            new Thread(XidContext.carry((Runnable) () -> accede.transaction("detached", () -> {
+                entered.complete(null);
+                release.join();
+            }))).start();
+            entered.join();
+        };
         try {
-            Support.assertRollsBack("\"detached\" was still running", () -> {
-                new Thread(XidContext.carry((Runnable) () -> accede.transaction("detached", () -> {
-                    entered.complete(null);
-                    release.join();
-                }))).start();
-                entered.join();
-            });
+            Support.assertRolledBack("\"detached\" was still running", isBorrowed
+                    ? () -> XidContext.with(Support.begin(), detach) : () -> accede.transaction("outer", detach));
         } finally {
             release.complete(null);
         }

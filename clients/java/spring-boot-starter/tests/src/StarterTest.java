@@ -364,8 +364,11 @@ class StarterTest {
     }
 
     @Test
-    void onlyTheLastAttemptOfAFeignCallCounts() {
-        Support.ACCEDE.transaction("retries", () -> app.getBean(Stock.class).take("busy"));
+    void retriedAttemptOfAFeignCallCountsIfItMayHaveWritten() {
+        var stock = app.getBean(Stock.class);
+        Support.ACCEDE.transaction("retries", () -> stock.take("busy-unwritten"));
+        Support.assertRollsBack("status 503", () -> stock.take("busy"));
+        Support.assertRollsBack("was repeated", () -> stock.take("flaky"));
     }
 
     @Test

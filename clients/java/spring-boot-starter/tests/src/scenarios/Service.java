@@ -35,6 +35,7 @@ public final class Service {
                 "spring.autoconfigure.exclude", SECURITY,
                 "spring.flyway.enabled", false,
                 "spring.liquibase.enabled", false));
-        application.run(arguments);
+        application.run("--accede.actions.url=http://127.0.0.1:${PORT}/accede",
+                "--accede.actions.secret=${WEBHOOK_SECRET}");
     }
 }

@@ -1,14 +1,12 @@
 package scenarios;
 
 import accede.Accede;
-import accede.AccedeException;
 import accede.Key;
 import accede.Message;
-import accede.MessageException;
 import accede.Messages;
 import accede.RolledBackException;
 import accede.SignedRequest;
-import accede.VerificationException;
+import accede.Step;
 import accede.Verifier;
 import accede.Xid;
 import accede.XidContext;
@@ -45,14 +43,17 @@ class Steps {
     private final JdbcTemplate jdbc;
     private final TransactionTemplate local;
     private final RestClient client;
+    private final Provider provider;
 
-    Steps(Accede accede, Entries entries, DataSource source, TransactionTemplate local, RestClient.Builder client) {
+    Steps(Accede accede, Entries entries, DataSource source, TransactionTemplate local, RestClient.Builder client,
+            Provider provider) {
         this.accede = accede;
         this.entries = entries;
         this.source = source;
         this.jdbc = new JdbcTemplate(source);
         this.local = local;
         this.client = client.build();
+        this.provider = provider;
     }
 
     @PostMapping("/run")
@@ -72,14 +73,17 @@ class Steps {
         if (error instanceof RolledBackException rolledBack) {
             return "RolledBackError:" + rolledBack.code();
         }
-        if (error instanceof AccedeException || error instanceof MessageException
-                || error instanceof VerificationException) {
+        if (error.getClass().getPackage() == Accede.class.getPackage()) {
             return error.getClass().getSimpleName().replace("Exception", "Error");
         }
         if (error instanceof SQLException sql) {
             return sql.getSQLState();
         }
         return error.getCause() == null ? "failed" : name(error.getCause());
+    }
+
+    private static Duration seconds(Object number) {
+        return Duration.ofMillis(Math.round(1000 * ((Number) number).doubleValue()));
     }
 
     private final class Run {
@@ -117,13 +121,52 @@ class Steps {
                 case "roll_back_only" -> XidContext.rollBackOnly("asked");
                 case "fail" -> throw new IllegalStateException("the scenario asked for it");
                 case "transaction" -> accede.transaction("scenario", TIMEOUT, () -> all(first));
-                case "keyed" -> accede.transaction("scenario", TIMEOUT, Key.of(id, id), () -> all(step.get(2)));
+                case "sql" -> jdbc.execute(id);
+                case "keyed" -> keyed(Key.of(id, step.get(2), String.class), (String) step.get(3), step.get(4));
+                case "act" -> notes.add(provider.action(id).call(step.get(2)));
+                case "saga" -> saga(((List<?>) first).stream().map(each -> booking((Map<?, ?>) each)).toList());
+                case "lock" -> lock(id, (Map<?, ?>) step.get(2), step.get(3));
                 case "local" -> XidContext.local(() -> all(first));
                 case "retry" -> XidContext.retry(() -> all(first));
                 case "catch" -> catching(first);
                 case "lose" -> inBareThread(first);
                 default -> throw new AssertionError(step);
             }
+        }
+
+        private void keyed(Key<String> key, String result, Object steps) throws Exception {
+            notes.add(accede.transaction("scenario", TIMEOUT, key, () -> {
+                all(steps);
+                return result;
+            }));
+        }
+
+        private void saga(List<Step> plan) {
+            var results = accede.runSaga("scenario", TIMEOUT, plan);
+            plan.forEach(step -> notes.add(results.get(step.name(), String.class)));
+        }
+
+        private Step booking(Map<?, ?> options) {
+            String label = (String) options.get("label");
+            Step step = provider.action("book").step(label).label(label).attempts((Integer) options.get("attempts"));
+            if (options.get("after") instanceof List<?> earlier) {
+                step = step.after(earlier.toArray(String[]::new));
+            }
+            return (Boolean) options.get("forward") ? step.retryForward() : step;
+        }
+
+        private void lock(String name, Map<?, ?> options, Object steps) throws Exception {
+            var lock = accede.lock(name).waiting(seconds(options.get("wait"))).term(seconds(options.get("term")));
+            if ((Boolean) options.get("shared")) {
+                lock = lock.shared();
+            }
+            if (options.get("permits") instanceof Integer permits && permits > 0) {
+                lock = lock.permits(permits);
+            }
+            lock.run(held -> {
+                notes.add(Long.toUnsignedString(held.token()));
+                all(steps);
+            });
         }
 
         private <T> T inTransaction(ConnectionCallback<T> work) {

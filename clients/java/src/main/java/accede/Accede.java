@@ -184,10 +184,7 @@ public final class Accede {
     private <T, E extends Exception> T beginOrJoin(String name, Duration timeout, Owner<T, E> owner, Work<T, E> joined,
             Rerun rerun) throws E {
         Scope outer = XidContext.scope();
-        // Otherwise the outer transaction could commit the first half of the work that another thread does here.
-        Thread thread = Thread.currentThread();
-        PendingWork running = () -> Thread.currentThread() == thread ? null
-                : "the inner transaction \"" + name + "\" was still running in another thread; wait for that thread";
+        var running = new InnerTransaction(name);
         // A new transaction in a released stream would survive the rollback of the stream's caller.
         if (!outer.track(running) && !outer.isServingTransaction()) {
             long start = System.nanoTime();
@@ -294,7 +291,7 @@ public final class Accede {
      */
     public Outcome rollBack(Xid xid, String reason, Duration wait) {
         try {
-            Answer answer = requestRollBack(xid, reason);
+            Answer answer = call(Rpc.ROLL_BACK, rollBackRequest(xid, reason));
             awaitUndo(xid, answer, wait);
             return answer.outcome();
         } catch (IOException error) {
@@ -302,16 +299,16 @@ public final class Accede {
         }
     }
 
-    private Answer requestRollBack(Xid xid, String reason) throws IOException {
+    static Map<String, String> rollBackRequest(Xid xid, String reason) {
         String line = reason.substring(0, Math.min(reason.length(), MAX_REASON_LENGTH))
                 .replaceAll("[\\s\\p{Cc}]+", " ").strip();
-        return call(Rpc.ROLL_BACK, Map.of("xid", xid.decimal(), "reason", line));
+        return Map.of("xid", xid.decimal(), "reason", line);
     }
 
     /** Only logs its failures, because the caller gets the exception of its own work. */
     Optional<Answer> tryRollBack(Xid xid, String reason) {
         try {
-            Answer answer = requestRollBack(xid, reason);
+            Answer answer = call(Rpc.ROLL_BACK, rollBackRequest(xid, reason));
             if (answer.outcome() == Outcome.COMMITTED) {
                 LOG.log(Level.ERROR, "cannot roll back transaction {0}, because another client committed it", xid);
             }

@@ -10,7 +10,8 @@ import org.junit.jupiter.api.extension.ExtendWith;
 
 /**
  * Runs a JUnit Jupiter class beside {@code accede dev}. Its methods may take an {@link AccedeEnv}. With the Spring Boot
- * starter, a {@code @SpringBootTest} also gets the proxy as its data source.
+ * starter, a {@code @SpringBootTest} also gets the proxy as its data source. The {@link Checks} are on while the class
+ * runs, unless {@code ACCEDE_CHECKS} has another value than {@code all}.
  */
 @Documented
 @Inherited

@@ -2,9 +2,11 @@ package accede;
 
 import java.sql.Connection;
 import java.sql.SQLException;
+import java.sql.Statement;
 import java.util.Set;
 import java.util.concurrent.locks.ReentrantLock;
 import java.util.function.BooleanSupplier;
+import java.util.regex.Pattern;
 
 /**
  * One use of a connection, from {@code getConnection} to {@code close}. It joins each statement to the scope of its
@@ -18,6 +20,8 @@ final class Checkout implements PendingWork {
 
     /** The SQLSTATEs of a write in a closed scope, in AT mode and in XA mode. */
     private static final Set<String> REFUSALS = Set.of("0A000", "25006");
+    /** The SQLSTATEs after which a commit may or may not have happened, such as those of a broken connection. */
+    private static final Pattern UNKNOWN_OUTCOME = Pattern.compile("08...|57P0.|40003");
 
     private final Connection connection;
     private final ProxySession proxy;
@@ -42,10 +46,6 @@ final class Checkout implements PendingWork {
     private volatile boolean isVouchedFor;
     /** Whether an idempotency key's result was stored while the current local transaction was open. */
     private volatile boolean backsResult;
-    /** Whether a statement has failed after others of the same local transaction, which may have written. */
-    private boolean hasFailedMidway;
-    /** Set when another scope finds an open write. The proxy would refuse the question under that scope's value. */
-    private boolean isKnownToHaveWritten;
     /** See {@link #allowPlainWrites}. */
     private volatile boolean allowsPlainWrites;
 
@@ -56,19 +56,25 @@ final class Checkout implements PendingWork {
         proxy = ProxySession.of(connection);
     }
 
-    /** Passes the current thread's XID to the proxy, and then makes the call. Its text is null if unknown. */
-    Object execute(String sql, Call call) throws Throwable {
+    /**
+     * Passes the current thread's XID to the proxy, and then makes the call.
+     *
+     * @param sql null if the call could do anything
+     * @param statement null unless the call executes it
+     */
+    Object execute(String sql, Statement statement, Call call) throws Throwable {
         Retry.noteUse(isInTransaction);
         noteUse();
         return locked(() -> {
             boolean allocatesKeys = proxy instanceof MySqlSession && keys.includes(sql, !proxy.isInTransaction());
             Scope current = allocatesKeys ? Scope.LOCAL : XidContext.scope();
-            boolean followsOthers = proxy.isInTransaction() && !proxy.hasFailed();
             try {
                 join(current);
-                return proxy.execute(sql, call);
+                if (current.xid != null && !proxy.isProxied() && !isClosed()) {
+                    return proxy.execute(sql, statement, () -> proxy.guard().execute(sql, statement, call));
+                }
+                return watch(statement != null && proxy.isAutoCommit(), () -> proxy.execute(sql, statement, call));
             } catch (SQLException error) {
-                hasFailedMidway |= followsOthers;
                 if (current.isClosed() && REFUSALS.contains(String.valueOf(error.getSQLState()))) {
                     // A streaming response must not look complete, whatever handles this error.
                     current.rollBackOnly("a write was refused, because the response had already been released");
@@ -76,6 +82,31 @@ final class Checkout implements PendingWork {
                 throw error;
             }
         });
+    }
+
+    /** Makes a call, and tells the scope of a conflict, of a commit, or that it is unknown whether there was one. */
+    private Object watch(boolean mayCommit, Call call) throws Throwable {
+        boolean canCommit = mayCommit && !proxy.hasFailed();
+        try {
+            Object result = call.run();
+            if (canCommit && !proxy.isInTransaction()) {
+                scope.setConflict(false);
+            }
+            return result;
+        } catch (SQLException error) {
+            if (Retry.isConflict(error)) {
+                scope.setConflict(true);
+            } else if (canCommit && UNKNOWN_OUTCOME.matcher(String.valueOf(error.getSQLState())).matches()) {
+                scope.noteWrite();
+            }
+            throw error;
+        }
+    }
+
+    private void noteCommittedWrites() {
+        if (scope.xid != null && proxy.takeCommittedWrites()) {
+            scope.noteWrite();
+        }
     }
 
     private void noteUse() {
@@ -100,7 +131,7 @@ final class Checkout implements PendingWork {
 
     /** The proxy for MySQL can only roll back to a savepoint that was set under the XID. */
     Object setSavepoint(Call call) throws Throwable {
-        return proxy instanceof MySqlSession ? execute("SAVEPOINT", call) : call.run();
+        return proxy instanceof MySqlSession ? execute("SAVEPOINT", null, call) : call.run();
     }
 
     void join() throws SQLException {
@@ -119,7 +150,6 @@ final class Checkout implements PendingWork {
         }
         // On PostgreSQL, the proxy accepts SAVEPOINT, SET and SHOW under another value, which must not hide the write.
         boolean staysBehind = current != scope && scope.xid != null && !scope.isFinished() && hasOpenWrite();
-        isKnownToHaveWritten |= staysBehind;
         boolean isOpen = current.track(this);
         try {
             proxy.tell(current.xid == null ? valueWithoutXid(current)
@@ -150,6 +180,8 @@ final class Checkout implements PendingWork {
 
     private void moveTo(Scope next) {
         if (next != scope) {
+            // The driver's own interfaces, such as that for COPY, commit between two calls.
+            noteCommittedWrites();
             scope.untrack(this);
             scope = next;
             isVouchedFor = false;
@@ -164,12 +196,8 @@ final class Checkout implements PendingWork {
             boolean hasCommitted = false;
             try {
                 boolean hadFailed = proxy.hasFailed();
-                Object value = proxy.commit(call);
+                Object value = watch(proxy.isInTransaction(), () -> proxy.commit(call));
                 hasCommitted = !hadFailed;
-                if (hadFailed && hasFailedMidway && !connection.isReadOnly()) {
-                    scope.rollBackOnly("a local transaction was committed after a failed statement, which has undone"
-                            + " its earlier statements too; roll it back, or use a savepoint");
-                }
                 return value;
             } finally {
                 if (isVouchedFor && !hasCommitted) {
@@ -177,7 +205,6 @@ final class Checkout implements PendingWork {
                 }
                 endBacking(!hasCommitted);
                 isVouchedFor = false;
-                hasFailedMidway = false;
                 allowsPlainWrites = false;
                 announcedAt = null;
             }
@@ -231,7 +258,6 @@ final class Checkout implements PendingWork {
             scope.rollBackOnly("a local transaction rolled back its writes after the response was produced");
         }
         isVouchedFor = false;
-        hasFailedMidway = false;
         allowsPlainWrites = false;
         announcedAt = null;
         wasInTransaction = false;
@@ -257,9 +283,9 @@ final class Checkout implements PendingWork {
             }
             return call.run();
         } finally {
+            noteCommittedWrites();
             if (!isClosed()) {
                 wasInTransaction = proxy.isInTransaction();
-                isKnownToHaveWritten &= wasInTransaction;
             }
             busy.unlock();
         }
@@ -308,7 +334,7 @@ final class Checkout implements PendingWork {
 
     /** A connection that broke in a local transaction counts until the application has rolled back or closed it. */
     private boolean hasOpenWrite() {
-        return isClosed() ? wasInTransaction : isKnownToHaveWritten || proxy.hasOpenWrite();
+        return isClosed() ? wasInTransaction : proxy.hasOpenWrite();
     }
 
     @Override
@@ -317,6 +343,7 @@ final class Checkout implements PendingWork {
             return "a statement was still running in another thread; wait for that thread";
         }
         try {
+            noteCommittedWrites();
             return hasOpenWrite() ? "a local transaction that wrote or failed in it was still open at its end; begin"
                     + " and commit it inside the lambda or before the response is complete, and do not call"
                     + " transaction inside @Transactional" : null;

@@ -6,15 +6,18 @@ import java.util.concurrent.ConcurrentHashMap;
 
 /** The switch {@code ACCEDE_CHECKS=all}, for checks that could refuse a program that is right. For integrations. */
 public final class Checks {
+    static final String VARIABLE = "ACCEDE_CHECKS";
+
     private static final System.Logger LOG = System.getLogger(Checks.class.getName());
     private static final Set<String> WARNED = ConcurrentHashMap.newKeySet();
 
     private Checks() {
     }
 
-    /** Whether the switch is on. */
+    /** Whether the switch is on. If the variable has no value, it is on while an {@link AccedeTest} runs. */
     public static boolean areOn() {
-        return "all".equals(System.getenv("ACCEDE_CHECKS"));
+        String value = System.getenv(VARIABLE);
+        return value == null || value.isEmpty() ? TestOverride.current() != null : value.equals("all");
     }
 
     /** Returns whether the switch is on. Otherwise it logs the complaint, once for each check. */

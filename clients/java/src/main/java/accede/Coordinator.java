@@ -65,6 +65,11 @@ final class Coordinator {
         return call(rpc, waited -> request, patience, null);
     }
 
+    /** Tries each address once, for this long. */
+    Answer callOnce(Rpc rpc, Map<String, ?> request, Duration timeout) throws IOException {
+        return call(rpc, waited -> request, timeout.multipliedBy(addresses.size()), null, true);
+    }
+
     /**
      * Sends a request to one address after another until one answers it, refuses it, or patience runs out.
      *
@@ -73,6 +78,12 @@ final class Coordinator {
      */
     Answer call(Rpc rpc, Function<Duration, Map<String, ?>> request, Duration patience, Duration blocks)
             throws IOException {
+        // A pool's next report is more useful than a repeat of this one.
+        return call(rpc, request, patience, blocks, rpc == Rpc.REPORT_POOL);
+    }
+
+    private Answer call(Rpc rpc, Function<Duration, Map<String, ?>> request, Duration patience, Duration blocks,
+            boolean isOneRound) throws IOException {
         int count = addresses.size();
         long start = nowMs();
         long blocksUntil = start + (blocks == null ? 0 : Math.max(0, blocks.toMillis()));
@@ -99,8 +110,7 @@ final class Coordinator {
                 current.compareAndSet(at, next);
                 at = next;
                 long wait = attempt % count == 0 ? pause : 0;
-                // A pool's next report is more useful than a repeat of this one.
-                if (end - nowMs() <= wait + FIRST_PAUSE_MS || rpc == Rpc.REPORT_POOL && attempt == count) {
+                if (end - nowMs() <= wait + FIRST_PAUSE_MS || isOneRound && attempt == count) {
                     throw failure;
                 }
                 pause(wait);

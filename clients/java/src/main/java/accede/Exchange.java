@@ -31,9 +31,10 @@ final class Exchange implements AsyncListener {
     /** Set when the next dispatch has only to abort the connection. */
     private volatile boolean isAborting;
 
-    Exchange(Scope scope, HttpServletResponse response) {
+    Exchange(Scope scope, HttpServletRequest request, HttpServletResponse response) {
         this.scope = scope;
-        this.response = new HeldResponse(scope, response, this::isAsync);
+        var failure = new RequestFailure(scope, request.getMethod() + " " + request.getRequestURI());
+        this.response = new HeldResponse(scope, failure, response, this::isAsync);
     }
 
     void dispatch(HttpServletRequest request, ServletResponse wrapped, FilterChain chain)
@@ -64,11 +65,10 @@ final class Exchange implements AsyncListener {
     }
 
     /** Returns whether the caller has been sent 424. Otherwise the container responds with 500, or aborts. */
-    private boolean replaceAfter(Throwable failure) throws IOException {
-        scope.rollBackOnly(Admission.failedAfterResponse(failure));
+    private boolean replaceAfter(Throwable failure) {
+        response.fail(Admission.failedAfterResponse(failure));
         if (!isAsync() && response.isReplaceable()) {
-            LOG.log(Level.ERROR, "a request in transaction " + scope.xid + " failed after it had produced its response",
-                    failure);
+            LOG.log(Level.ERROR, "a request in transaction " + scope.xid + " failed, and responds with 424", failure);
             return true;
         }
         response.discard();

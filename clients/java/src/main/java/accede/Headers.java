@@ -6,6 +6,7 @@ import java.util.Map;
 import java.util.Objects;
 import java.util.Set;
 import java.util.function.Function;
+import java.util.stream.Stream;
 
 /** The headers that carry a scope to another service. */
 final class Headers {
@@ -17,6 +18,8 @@ final class Headers {
     static final String NO_CONTEXT = "none";
     /** The response header with which a service confirms the XID that its request has joined. */
     static final String JOINED = "x-accede-joined";
+    /** The response header that says, with 1 or 0, whether the request has added work to the transaction. */
+    static final String WRITTEN = "x-accede-written";
     static final Set<String> SAFE_METHODS = Set.of("GET", "HEAD", "OPTIONS", "TRACE");
     private static final long MAX_DEADLINE_MS = 0xffff_ffffL;
 
@@ -41,6 +44,16 @@ final class Headers {
                     + ", because its code has returned or its request has responded; use afterCommit or local");
         }
         return scope == Scope.NONE ? Map.of(CONTEXT, NO_CONTEXT) : write(scope);
+    }
+
+    /** Takes a header's values, separated by commas, or null. */
+    static boolean includes(String values, String wanted) {
+        return values != null && Stream.of(values.split(",")).map(String::strip).anyMatch(wanted::equals);
+    }
+
+    /** Takes the values of a response's {@link #WRITTEN}. */
+    static boolean mayHaveWritten(boolean isSafeMethod, String written) {
+        return includes(written, "1") || !isSafeMethod && !includes(written, "0");
     }
 
     static boolean hasNoContext(Function<String, List<String>> headers) {

@@ -4,9 +4,11 @@ import io.grpc.ForwardingServerCall.SimpleForwardingServerCall;
 import io.grpc.Metadata;
 import io.grpc.ServerCall;
 import io.grpc.Status;
+import io.grpc.Status.Code;
 import java.lang.System.Logger.Level;
 import java.util.ArrayList;
 import java.util.List;
+import java.util.Set;
 
 /**
  * A gRPC call under an XID. Its status, and the only message of a unary response, wait until no callback of the
@@ -14,8 +16,11 @@ import java.util.List;
  */
 final class HeldCall<Q, R> extends SimpleForwardingServerCall<Q, R> {
     private static final System.Logger LOG = System.getLogger(XidServerInterceptor.class.getName());
+    private static final Set<Code> SERVER_ERRORS = Set.of(Code.UNKNOWN, Code.INTERNAL, Code.UNAVAILABLE, Code.DATA_LOSS,
+            Code.DEADLINE_EXCEEDED, Code.UNIMPLEMENTED, Code.CANCELLED);
 
     private final Scope scope;
+    private final RequestFailure failure;
     private final List<R> messages = new ArrayList<>();
     private int runningParts;
     /** Null until the handler has closed the call. */
@@ -27,12 +32,16 @@ final class HeldCall<Q, R> extends SimpleForwardingServerCall<Q, R> {
     HeldCall(Scope scope, ServerCall<Q, R> call) {
         super(call);
         this.scope = scope;
+        failure = new RequestFailure(scope, call.getMethodDescriptor().getFullMethodName());
     }
 
     @Override
     public void sendHeaders(Metadata headers) {
         hasSentHeaders = true;
-        super.sendHeaders(confirming(headers));
+        Metadata own = confirming(headers);
+        // The handler may have forwarded another service's. This one's is known only at the end.
+        own.discardAll(XidClientInterceptor.key(Headers.WRITTEN));
+        super.sendHeaders(own);
     }
 
     @Override
@@ -71,13 +80,15 @@ final class HeldCall<Q, R> extends SimpleForwardingServerCall<Q, R> {
         Scope outer = XidContext.swap(scope);
         try {
             part.run();
-        } catch (Throwable failure) {
-            scope.rollBackOnly(Admission.failedAfterResponse(failure));
-            if (!isHoldingStatus()) {
-                finishScope();
-                throw failure;
+        } catch (Throwable error) {
+            scope.rollBackOnly(Admission.failedAfterResponse(error));
+            if (!finishAfter("failed")) {
+                close(Status.UNKNOWN, new Metadata());
             }
-            LOG.log(Level.ERROR, "a call in transaction " + scope.xid + " failed after it had responded", failure);
+            if (!isHoldingStatus()) {
+                throw error;
+            }
+            LOG.log(Level.ERROR, "a call in transaction " + scope.xid + " failed", error);
         } finally {
             XidContext.swap(outer);
             synchronized (this) {
@@ -95,8 +106,17 @@ final class HeldCall<Q, R> extends SimpleForwardingServerCall<Q, R> {
     void finishScope() {
         if (!scope.isFinished()) {
             scope.rollBackOnly("the call ended before the service was done with it");
-            scope.finishRequest();
+            finishAfter("was cancelled");
         }
+    }
+
+    /** Returns whether the caller may see the failure. */
+    private boolean finishAfter(String what) {
+        if (scope.isFinished()) {
+            return true;
+        }
+        scope.finishRequest(false);
+        return failure.report(what, true);
     }
 
     private void endIfDone() {
@@ -107,8 +127,11 @@ final class HeldCall<Q, R> extends SimpleForwardingServerCall<Q, R> {
             hasEnded = true;
         }
         scope.endRequest();
-        String objection = scope.finishRequest().orElse(null);
-        if (objection != null && status.isOk()) {
+        scope.finishRequest(status.isOk());
+        boolean stands = status.isOk() ? scope.rollBackReason() == null
+                : failure.report("responded with " + status.getCode(), SERVER_ERRORS.contains(status.getCode()));
+        String objection = scope.rollBackReason();
+        if (!stands) {
             status = Status.ABORTED.withDescription(Admission.objection(scope, objection));
             trailers = new Metadata();
             messages.clear();
@@ -119,6 +142,7 @@ final class HeldCall<Q, R> extends SimpleForwardingServerCall<Q, R> {
         messages.forEach(super::sendMessage);
         // An error may consist of trailers alone, and headers would keep its client from retrying.
         Metadata last = hasSentHeaders ? trailers : confirming(trailers);
+        last = with(last, Headers.WRITTEN, scope.hasWritten() ? "1" : "0");
         super.close(status, objection == null ? last : with(last, StrictCall.ROLLBACK_ONLY_HEADER, "1"));
     }
 

@@ -32,6 +32,7 @@ final class HeldResponse extends HttpServletResponseWrapper {
     }
 
     private final Scope scope;
+    private final RequestFailure failure;
     private final HttpServletResponse container;
     private final BooleanSupplier isAsync;
     /** What outer filters had set, such as the headers for CORS. A replacement keeps them. */
@@ -44,10 +45,11 @@ final class HeldResponse extends HttpServletResponseWrapper {
     /** A redirect, or another call that would commit the response. */
     private volatile Action<IOException> ending;
 
-    HeldResponse(Scope scope, HttpServletResponse response, BooleanSupplier isAsync) {
+    HeldResponse(Scope scope, RequestFailure failure, HttpServletResponse response, BooleanSupplier isAsync) {
         super(hiddenFromTomcat(response));
         this.isAsync = isAsync;
         this.scope = scope;
+        this.failure = failure;
         container = response;
         response.getHeaderNames().forEach(name -> earlierHeaders.put(name, List.copyOf(response.getHeaders(name))));
     }
@@ -91,7 +93,9 @@ final class HeldResponse extends HttpServletResponseWrapper {
             boolean holds = state != State.STREAMING || scope.rollBackReason() == null;
             if (state == State.HELD) {
                 release(State.ENDED);
-            } else if (state == State.STREAMING && holds) {
+            } else if (!holds) {
+                failure.report("aborted its response", true);
+            } else if (state == State.STREAMING) {
                 state = State.ENDED;
             }
             return holds;
@@ -100,13 +104,11 @@ final class HeldResponse extends HttpServletResponseWrapper {
         }
     }
 
-    /** Finishes the scope of a request that has failed, and leaves the response to the container. */
+    /** Leaves the response to the container, after {@link #fail}. */
     void discard() {
         lock.lock();
         try {
             scope.endRequest();
-            scope.finishRequest();
-            mark();
             body.clear();
             ending = null;
             if (state == State.HELD && !container.isCommitted()) {
@@ -119,22 +121,18 @@ final class HeldResponse extends HttpServletResponseWrapper {
     }
 
     private void release(State next) throws IOException {
-        String objection = scope.finishRequest().orElse(null);
-        if (objection != null && container.getStatus() < SC_BAD_REQUEST && !container.isCommitted()) {
-            state = State.REPLACED;
-            body.clear();
-            container.reset();
-            earlierHeaders.forEach((name, values) -> {
-                container.setHeader(name, values.get(0));
-                values.stream().skip(1).forEach(value -> container.addHeader(name, value));
-            });
-            mark();
-            sendText(container, FAILED_DEPENDENCY, Admission.objection(scope, objection));
+        int status = container.getStatus();
+        boolean isSuccess = status < SC_BAD_REQUEST;
+        scope.finishRequest(isSuccess);
+        boolean stands = isSuccess ? scope.rollBackReason() == null
+                : failure.report("responded with " + status, status >= SC_INTERNAL_SERVER_ERROR);
+        if (!stands && !container.isCommitted()) {
+            replace();
             return;
         }
         mark();
         // An error's body is complete whatever becomes of the scope.
-        state = container.getStatus() < SC_BAD_REQUEST ? next : State.ENDED;
+        state = isSuccess ? next : State.ENDED;
         if (state == State.STREAMING) {
             // With a length, a body whose last byte is out would look complete even if the connection is aborted.
             container.setContentLengthLong(-1);
@@ -145,14 +143,33 @@ final class HeldResponse extends HttpServletResponseWrapper {
         }
     }
 
-    /** Notes a failure of an asynchronous request, for which the container may send its own error page. */
+    private void replace() throws IOException {
+        state = State.REPLACED;
+        body.clear();
+        container.reset();
+        earlierHeaders.forEach((name, values) -> {
+            container.setHeader(name, values.get(0));
+            values.stream().skip(1).forEach(value -> container.addHeader(name, value));
+        });
+        mark();
+        sendText(container, FAILED_DEPENDENCY, Admission.objection(scope, scope.rollBackReason()));
+        // Otherwise the container could put its error page in this one's place.
+        container.flushBuffer();
+    }
+
+    /** Finishes the scope after an exception or a timeout, for which the container may send its own error page. */
     void fail(String reason) {
         scope.rollBackOnly(reason);
         lock.lock();
         try {
-            if (state == State.HELD) {
+            scope.finishRequest(false);
+            if (!failure.report("failed", true) && state == State.HELD && !container.isCommitted()) {
+                replace();
+            } else if (state == State.HELD) {
                 mark();
             }
+        } catch (IOException callerIsGone) {
+            // This must not hide the request's own failure.
         } finally {
             lock.unlock();
         }
@@ -161,6 +178,7 @@ final class HeldResponse extends HttpServletResponseWrapper {
     /** Confirms the XID, and keeps the caller from allowing an error's status if the scope is rollback-only. */
     private void mark() {
         container.setHeader(Headers.JOINED, scope.xid.toString());
+        container.setHeader(Headers.WRITTEN, scope.hasWritten() ? "1" : "0");
         if (scope.rollBackReason() != null) {
             container.setHeader(StrictCall.ROLLBACK_ONLY_HEADER, "1");
         }

@@ -2,25 +2,34 @@ package accede;
 
 import java.sql.BatchUpdateException;
 import java.sql.Connection;
+import java.sql.ResultSet;
 import java.sql.SQLException;
 import java.sql.SQLTransactionRollbackException;
+import java.sql.Statement;
 import java.util.Collections;
-import java.util.HashMap;
 import java.util.Map;
 import java.util.WeakHashMap;
+import java.util.regex.Pattern;
+import java.util.stream.IntStream;
+import java.util.stream.LongStream;
 
 /**
  * The session of a connection to MySQL or MariaDB. JDBC does not reveal the state of its local transaction, so this
- * follows the calls of one {@link Checkout}. A connection that bypasses the proxy can only read under an XID.
+ * follows the calls of one {@link Checkout}.
  */
 final class MySqlSession implements ProxySession {
     private static final Map<Connection, Link> LINKS = Collections.synchronizedMap(new WeakHashMap<>());
+    private static final Pattern SELECT = SqlText.beginning("select");
+    private static final Pattern WRITE = SqlText.beginning("insert|update|delete|replace");
+    private static final Pattern BEGIN = Pattern.compile("begin( work)?|start transaction.*");
+    private static final Pattern COMMIT = Pattern.compile("commit( work)?");
+    private static final Pattern ROLLBACK = Pattern.compile("rollback( work)?");
+    private static final Pattern MAY_COMMIT = SqlText.beginning("begin|start|commit|set .*autocommit");
 
     /** What lasts as long as the physical connection. */
     private static final class Link {
         volatile String told = NO_XID;
         boolean isDirect;
-        final Map<String, Boolean> mayWriteByFunction = new HashMap<>();
     }
 
     private final Connection physical;
@@ -30,8 +39,9 @@ final class MySqlSession implements ProxySession {
     private volatile boolean mayHaveWritten;
     /** The error that has rolled back the local transaction. MySQL would begin another with the next statement. */
     private volatile SQLException deadlock;
-    /** Whether a statement of the local transaction has failed. Not only a deadlock can roll all of it back. */
-    private volatile boolean hasSeenError;
+    /** Whether the local transaction has changed rows under an XID. Asking would cost each commit a round trip. */
+    private boolean hasChangedRows;
+    private boolean hasCommittedWrites;
 
     MySqlSession(Connection connection) throws SQLException {
         physical = MySqlDrivers.unwrap(connection);
@@ -96,6 +106,11 @@ final class MySqlSession implements ProxySession {
     }
 
     @Override
+    public BypassGuard guard() {
+        return new MySqlGuard(physical);
+    }
+
+    @Override
     public boolean isInTransaction() {
         return isInTransaction;
     }
@@ -114,83 +129,81 @@ final class MySqlSession implements ProxySession {
         }
     }
 
-    /** MySQL cannot be asked, but the proxy refuses another value once the local transaction has written. */
     @Override
     public boolean hasOpenWrite() {
-        String told = link.told;
-        if (hasFailed() || !mayHaveWritten || told.equals(CLOSED)) {
-            return hasFailed();
-        }
-        if (link.isDirect || told.equals(UNKNOWN)) {
-            return isInTransaction && !link.isDirect;
-        }
         try {
-            if (hasSeenError) {
-                // The proxy refuses this if the transaction is lost, whereas it would take the next statement.
-                send("SELECT 1");
-            }
-            set(CLOSED);
-            set(told);
-            mayHaveWritten = false;
-            return false;
-        } catch (SQLException error) {
-            return isInTransaction || REFUSED.equals(error.getSQLState());
+            return hasFailed() || mayHaveWritten && isProxied() && PENDING_STATES.contains(send(SHOW_STATE));
+        } catch (SQLException cannotTell) {
+            return isInTransaction;
         }
     }
 
     @Override
-    public Object execute(String sql, Checkout.Call call) throws Throwable {
-        MySqlText.Kind kind = MySqlText.kind(sql);
-        if (kind == MySqlText.Kind.COMMIT || kind == MySqlText.Kind.ROLLBACK) {
-            return kind == MySqlText.Kind.COMMIT ? commit(call) : rollBack(call);
+    public boolean takeCommittedWrites() {
+        boolean hadCommitted = hasCommittedWrites;
+        hasCommittedWrites = false;
+        return hadCommitted;
+    }
+
+    @Override
+    public Object execute(String sql, Statement statement, Checkout.Call call) throws Throwable {
+        var text = SqlText.ofMySql(sql);
+        if (text.isOne(COMMIT)) {
+            return commit(call);
+        }
+        if (text.isOne(ROLLBACK)) {
+            return rollBack(call);
         }
         if (hasFailed()) {
             throw failure();
         }
-        if (link.isDirect && ProxySession.isGlobal(link.told)) {
-            requireRead(sql);
-        }
-        isInTransaction |= kind == MySqlText.Kind.BEGIN || !isAutoCommit();
-        mayHaveWritten |= kind != MySqlText.Kind.SELECT;
+        isInTransaction |= text.isOne(BEGIN) || !isAutoCommit();
+        boolean mayWrite = !text.hasOnly(SELECT);
+        mayHaveWritten |= mayWrite;
+        boolean counts = mayWrite && isProxied() && ProxySession.isGlobal(link.told);
         try {
-            return call.run();
+            Object result = call.run();
+            hasChangedRows |= counts && changesRows(text, statement, result);
+            return result;
         } catch (SQLException error) {
             if (isInTransaction && Retry.isConflict(error)) {
                 deadlock = error;
             }
-            hasSeenError |= isInTransaction;
+            hasChangedRows |= counts && (text.isSeveral() || error instanceof BatchUpdateException);
             if (!isInTransaction && error instanceof BatchUpdateException) {
                 // Its other statements have committed, and the drivers do not say which.
                 Retry.notePartialWork();
             }
             throw error;
+        } finally {
+            if (!isInTransaction || text.has(MAY_COMMIT)) {
+                hasCommittedWrites |= hasChangedRows;
+                hasChangedRows = false;
+            }
         }
+    }
+
+    /** Errs toward true where the driver does not tell. */
+    private static boolean changesRows(SqlText text, Statement statement, Object result) throws SQLException {
+        if (result instanceof int[] batch) {
+            return IntStream.of(batch).anyMatch(count -> count != 0);
+        }
+        if (result instanceof long[] batch) {
+            return LongStream.of(batch).anyMatch(count -> count != 0);
+        }
+        if (text.isSeveral() || statement == null) {
+            return text.isSeveral();
+        }
+        if (result instanceof Number count && count.longValue() > 0) {
+            return true;
+        }
+        var rows = result instanceof ResultSet returned ? returned : statement.getResultSet();
+        return rows == null ? statement.getUpdateCount() > 0 : text.has(WRITE) && rows.isBeforeFirst();
     }
 
     private SQLException failure() {
         return new SQLTransactionRollbackException("the local transaction was rolled back, so repeat all of it: "
                 + deadlock.getMessage(), "40001", deadlock.getErrorCode(), deadlock);
-    }
-
-    private void requireRead(String sql) throws SQLException {
-        String refusal = BYPASS + "write inside XidContext.local";
-        for (String name : MySqlText.functionsOfRead(sql).orElseThrow(() -> new SQLException(refusal, REFUSED))) {
-            if (mayWrite(name)) {
-                throw new SQLException("the stored function " + name + " may write: " + refusal, REFUSED);
-            }
-        }
-    }
-
-    private boolean mayWrite(String function) throws SQLException {
-        if (!link.mayWriteByFunction.containsKey(function)) {
-            try (var select = physical.prepareStatement("SELECT 1 FROM information_schema.routines"
-                    + " WHERE routine_type = 'FUNCTION' AND routine_name = ?"
-                    + " AND sql_data_access NOT IN ('NO SQL', 'READS SQL DATA')")) {
-                select.setString(1, function);
-                link.mayWriteByFunction.put(function, select.executeQuery().next());
-            }
-        }
-        return link.mayWriteByFunction.get(function);
     }
 
     @Override
@@ -201,7 +214,9 @@ final class MySqlSession implements ProxySession {
                 discard();
                 throw failure();
             }
-            return call.run();
+            Object result = call.run();
+            hasCommittedWrites |= hasChangedRows;
+            return result;
         } finally {
             forgetTransaction();
         }
@@ -220,7 +235,7 @@ final class MySqlSession implements ProxySession {
         isInTransaction = false;
         mayHaveWritten = false;
         deadlock = null;
-        hasSeenError = false;
+        hasChangedRows = false;
     }
 
     /** Unlike {@link Connection#rollback}, this also ends what a statement has begun in auto-commit mode. */
@@ -228,9 +243,10 @@ final class MySqlSession implements ProxySession {
         send("ROLLBACK");
     }
 
-    private void send(String sql) throws SQLException {
+    private String send(String sql) throws SQLException {
         try (var statement = physical.createStatement()) {
             statement.execute(sql);
+            return ProxySession.firstValue(statement);
         }
     }
 

@@ -4,6 +4,7 @@ import java.sql.Connection;
 import java.sql.SQLException;
 import java.util.Collections;
 import java.util.Map;
+import java.util.Objects;
 import java.util.WeakHashMap;
 import org.postgresql.core.BaseConnection;
 import org.postgresql.core.BaseStatement;
@@ -21,51 +22,28 @@ final class PostgreSqlSession implements ProxySession {
      */
     private static final int FLAGS = QueryExecutor.QUERY_SUPPRESS_BEGIN | QueryExecutor.QUERY_EXECUTE_AS_SIMPLE;
 
-    /**
-     * {@code FOR UPDATE} also assigns a transaction id, and preparing a write also takes the lock. In a held session,
-     * the first id is that of the global transaction as a whole.
-     */
-    private static final String HAS_WRITTEN = "SELECT FROM pg_catalog.pg_locks WHERE pid = pg_backend_pid()"
-            + " HAVING bool_or(mode = 'RowExclusiveLock') AND count(*) FILTER (WHERE locktype = 'transactionid')"
-            + " > CASE current_setting('accede.held', true) WHEN 'on' THEN 1 ELSE 0 END";
-
-    /**
-     * Without the capture, the proxy keeps {@code accede.xid} from the server, so a server that knows the value got it
-     * directly. The capture refuses such a connection's writes by itself.
-     */
-    private static final String IS_BYPASSING = "SELECT WHERE current_setting('accede.xid', true) = '" + LOCAL + "'"
-            + " AND to_regnamespace('accede_capture') IS NULL"
-            + " AND NOT pg_is_in_recovery() AND current_setting('default_transaction_read_only') = 'off'";
-    /** The answer to that, by physical connection. */
-    private static final Map<BaseConnection, Boolean> BYPASSES = Collections.synchronizedMap(new WeakHashMap<>());
+    /** Stands in for the proxy's answer on a connection that bypasses it. A row lock counts as a write. */
+    private static final String SERVER_STATE =
+            "SELECT CASE WHEN pg_current_xact_id_if_assigned() IS NULL THEN 'read' ELSE 'written' END";
+    /** The proxy changes this parameter with each local commit that adds writes to a global transaction. */
+    private static final String WRITTEN = "accede.written";
 
     private final BaseConnection physical;
+    private String lastWritten;
 
     PostgreSqlSession(Connection connection) throws SQLException {
         physical = connection.unwrap(BaseConnection.class);
+        lastWritten = physical.getParameterStatus(WRITTEN);
     }
 
     @Override
     public void tell(String value) throws SQLException {
-        if (ProxySession.isGlobal(value)) {
-            requireProxy();
-        }
-        if (!hasBeenTold(value)) {
+        // Without the proxy, the value lets the capture refuse writes that no wrapper sees. PostgreSQL itself takes
+        // none in a failed transaction, and a rollback brings the previous one back.
+        if (!hasBeenTold(value) && (isProxied() || !hasFailed())) {
             TOLD.put(physical, UNKNOWN);
             send("SET accede.xid = '" + value + "'");
-            TOLD.put(physical, value);
-        }
-    }
-
-    /** Asks once, and without an XID, under which the question could wait for another connection. */
-    private void requireProxy() throws SQLException {
-        // In a local transaction, the question would take the snapshot, and be refused after a write.
-        if (!BYPASSES.containsKey(physical) && !isInTransaction()) {
-            tell(LOCAL);
-            BYPASSES.put(physical, send(IS_BYPASSING));
-        }
-        if (BYPASSES.getOrDefault(physical, false)) {
-            throw new SQLException(BYPASS + "set default_transaction_read_only if the connection only reads", REFUSED);
+            TOLD.put(physical, isProxied() || !isInTransaction() ? value : UNKNOWN);
         }
     }
 
@@ -74,20 +52,14 @@ final class PostgreSqlSession implements ProxySession {
         return value.equals(TOLD.getOrDefault(physical, NO_XID));
     }
 
-    /** Unlike the proxy, PostgreSQL takes any text as the value. */
     @Override
-    public boolean isProxied() throws SQLException {
-        try {
-            send("SET accede.xid = 'is this the proxy'");
-        } catch (SQLException error) {
-            if ("22023".equals(error.getSQLState())) {
-                return true;
-            }
-            throw error;
-        }
-        send("RESET accede.xid");
-        TOLD.remove(physical);
-        return false;
+    public boolean isProxied() {
+        return "on".equals(physical.getParameterStatus("accede.proxy"));
+    }
+
+    @Override
+    public BypassGuard guard() {
+        return new PostgreSqlGuard(physical, this);
     }
 
     @Override
@@ -113,17 +85,25 @@ final class PostgreSqlSession implements ProxySession {
     public boolean hasOpenWrite() {
         try {
             // A failed local transaction cannot be asked, and may have written before it failed.
-            return isInTransaction() && (hasFailed() || send(HAS_WRITTEN));
+            return isInTransaction()
+                    && (hasFailed() || PENDING_STATES.contains(send(isProxied() ? SHOW_STATE : SERVER_STATE)));
         } catch (SQLException cannotTell) {
             return true;
         }
     }
 
-    /** Returns whether the statement found a row. */
-    private boolean send(String sql) throws SQLException {
+    @Override
+    public boolean takeCommittedWrites() {
+        String previous = lastWritten;
+        lastWritten = physical.getParameterStatus(WRITTEN);
+        return !Objects.equals(previous, lastWritten);
+    }
+
+    /** Returns the statement's first value, or "". */
+    String send(String sql) throws SQLException {
         try (var statement = physical.createStatement()) {
-            return statement.unwrap(BaseStatement.class).executeWithFlags(sql, FLAGS)
-                    && statement.getResultSet().next();
+            statement.unwrap(BaseStatement.class).executeWithFlags(sql, FLAGS);
+            return ProxySession.firstValue(statement);
         }
     }
 }

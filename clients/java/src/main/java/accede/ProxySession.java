@@ -3,6 +3,8 @@ package accede;
 import java.sql.Connection;
 import java.sql.SQLException;
 import java.sql.SQLFeatureNotSupportedException;
+import java.sql.Statement;
+import java.util.Set;
 
 /**
  * What is said to {@code accede proxy} on one physical connection, besides the application's statements. Only the
@@ -16,8 +18,9 @@ interface ProxySession {
     String UNKNOWN = "unknown";
     /** The SQLSTATE of what the proxy, or the session, does not allow. */
     String REFUSED = "0A000";
-    String BYPASS = "this connection bypasses accede proxy, so its writes would survive a global rollback; connect to"
-            + " the proxy, or ";
+    String SHOW_STATE = "SHOW accede.state";
+    /** The answers to that for which the local transaction is pending work. */
+    Set<String> PENDING_STATES = Set.of("written", "failed");
 
     static ProxySession of(Connection connection) throws SQLException {
         if (isPostgreSql(connection)) {
@@ -45,13 +48,21 @@ interface ProxySession {
         return !value.equals(NO_XID) && !value.equals(LOCAL);
     }
 
+    /** Returns "" if the statement has found no row. */
+    static String firstValue(Statement executed) throws SQLException {
+        var rows = executed.getResultSet();
+        return rows != null && rows.next() ? rows.getString(1) : "";
+    }
+
     /** Sets {@code accede.xid}, unless the proxy already has that value. */
     void tell(String value) throws SQLException;
 
     boolean hasBeenTold(String value);
 
-    /** Whether the connection leads to the proxy. Call it outside a local transaction. */
-    boolean isProxied() throws SQLException;
+    boolean isProxied();
+
+    /** Returns what must run the statements under an XID, unless the connection leads to the proxy. */
+    BypassGuard guard();
 
     boolean isInTransaction();
 
@@ -62,8 +73,11 @@ interface ProxySession {
 
     boolean hasOpenWrite();
 
-    /** Makes the application's call. Its text is null if it could do anything. */
-    default Object execute(String sql, Checkout.Call call) throws Throwable {
+    /** Returns whether writes under an XID have committed since the last call. It takes no round trip. */
+    boolean takeCommittedWrites();
+
+    /** Makes the application's call. The arguments are those of {@link Checkout#execute}. */
+    default Object execute(String sql, Statement statement, Checkout.Call call) throws Throwable {
         return call.run();
     }
 

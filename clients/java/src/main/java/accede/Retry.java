@@ -77,6 +77,7 @@ final class Retry {
                 if (!isWorthIt || !attempt.canRestart() || !sleep(pause)) {
                     throw error;
                 }
+                scope.setConflict(false);
                 // The next attempt registers its own.
                 Hook.drop(attempt.commitHooks.stream().filter(scope::withdraw).toList());
             } finally {

@@ -2,11 +2,13 @@ package accede;
 
 import java.time.Duration;
 import java.util.ArrayList;
+import java.util.HashSet;
 import java.util.LinkedHashSet;
 import java.util.List;
 import java.util.Objects;
 import java.util.Optional;
 import java.util.Set;
+import java.util.function.Consumer;
 
 /**
  * What the threads of one transaction, or of one request in it, share. Whoever creates a scope finishes it, and then
@@ -30,6 +32,10 @@ final class Scope {
     private final Set<PendingWork> work = new LinkedHashSet<>();
     private final List<Hook> hooks = new ArrayList<>();
     private final List<Runnable> endListeners = new ArrayList<>();
+    /** The calls that may write, until their responses say whether they have. */
+    private final Set<Object> unansweredCalls = new HashSet<>();
+    private boolean hasWritten;
+    private volatile boolean hasConflict;
     private volatile List<OrmSessions.Session> changedEarlier = List.of();
     private volatile boolean isFinished;
     private volatile boolean isRequestRunning;
@@ -113,6 +119,54 @@ final class Scope {
         }
     }
 
+    /** Whether this scope has, or may have, added something to its transaction that a commit would keep. */
+    synchronized boolean hasWritten() {
+        return hasWritten || !unansweredCalls.isEmpty();
+    }
+
+    synchronized void noteWrite() {
+        hasWritten = true;
+    }
+
+    /** Notes a call to another service. Returns what to tell whether it may have written, once it has a response. */
+    Consumer<Boolean> noteCall(boolean isSafeMethod) {
+        if (xid == null) {
+            return mayHaveWritten -> { };
+        }
+        var call = new Object();
+        if (!isSafeMethod) {
+            synchronized (this) {
+                unansweredCalls.add(call);
+            }
+        }
+        return mayHaveWritten -> noteResponse(call, mayHaveWritten);
+    }
+
+    private synchronized void noteResponse(Object call, boolean mayHaveWritten) {
+        unansweredCalls.remove(call);
+        hasWritten |= mayHaveWritten;
+    }
+
+    /** Whether a local transaction has ended in a conflict, and nothing since then looks like its repeat. */
+    boolean hasConflict() {
+        return hasConflict;
+    }
+
+    void setConflict(boolean isUnresolved) {
+        if (xid != null) {
+            hasConflict = isUnresolved;
+        }
+    }
+
+    /** Called when the scope's code has succeeded. */
+    void checkConflict() {
+        String complaint = "a local transaction met a deadlock or a serialization failure and was not repeated, so its"
+                + " work is missing; let the error through, or use XidContext.retry";
+        if (hasConflict && rollBackReason == null && Checks.refuses("caught conflict", complaint)) {
+            rollBackOnly(complaint);
+        }
+    }
+
     /** Has the work checked when the scope finishes. Returns false if the scope has no XID or is closed. */
     boolean track(PendingWork item) {
         if (xid == null) {
@@ -145,6 +199,7 @@ final class Scope {
         try {
             EnclosingWrites.refuse(subject, beganAt, changedEarlier);
             Effects.note(this);
+            noteWrite();
             return code.run();
         } catch (Throwable failure) {
             XidContext.rollBackOnly(this, subject + " failed: " + Transaction.describe(failure));
@@ -176,26 +231,41 @@ final class Scope {
     /** Makes the scope rollback-only if it has pending work, and returns why its transaction must not commit. */
     Optional<String> check() {
         if (rollBackReason == null) {
-            work().stream().map(PendingWork::describe).filter(Objects::nonNull).findFirst()
-                    .ifPresent(this::rollBackOnly);
+            describePending(PendingWork.class).ifPresent(this::rollBackOnly);
         }
+        checkConflict();
         return Optional.ofNullable(rollBackReason);
     }
 
-    /** Finishes a called service's scope and passes its hooks on. Returns why its response must not be a success. */
-    Optional<String> finishRequest() {
-        Optional<String> objection = finish();
-        if (objection.isPresent()) {
+    Optional<String> describePending(Class<? extends PendingWork> kind) {
+        return work().stream().filter(kind::isInstance).map(PendingWork::describe).filter(Objects::nonNull).findFirst();
+    }
+
+    /** Finishes a called service's scope and passes its hooks on. It is safe to repeat. */
+    void finishRequest(boolean isSuccess) {
+        if (!isFinished) {
+            finishUnchecked();
+            describePending(PendingWork.class).ifPresent(pending -> {
+                rollBackOnly(pending);
+                // It may still commit after the response.
+                noteWrite();
+            });
+        }
+        if (isSuccess) {
+            checkConflict();
+        }
+        if (rollBackReason != null) {
             work().forEach(PendingWork::abandon);
         }
         end();
         OutcomePoller.watch(this);
-        return objection;
     }
 
     /** Finishes the scope without asking its work, for a transaction that fails anyway. */
     synchronized void finishUnchecked() {
         isFinished = true;
+        // Only now, because retry withdraws the hooks of a failed attempt.
+        hasWritten |= hooks.stream().anyMatch(hook -> hook.awaited() == Outcome.COMMITTED);
     }
 
     /** Keeps the listener until {@link #end}. Returns false if the scope is finished, so that it may be too late. */

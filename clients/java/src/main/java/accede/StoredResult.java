@@ -53,6 +53,8 @@ record StoredResult(DataSource database, String name, UUID id, String content) {
     }
 
     private byte[] run(Sql sql, Use use) {
+        Scope scope = XidContext.scope();
+        boolean hadConflict = scope.hasConflict();
         try {
             return XidContext.retry(() -> {
                 try (var connection = database.getConnection()) {
@@ -66,6 +68,9 @@ record StoredResult(DataSource database, String name, UUID id, String content) {
             SQLException cause = Tables.explain("accede_answer", error);
             throw new IllegalStateException("cannot use the database of the idempotent transaction \"" + name + "\": "
                     + cause.getMessage(), cause);
+        } finally {
+            // This commit must not pass for the repeat of the application's local transaction.
+            scope.setConflict(hadConflict);
         }
     }
 

@@ -3,6 +3,7 @@ package accede;
 import java.net.URI;
 import java.util.Map;
 import java.util.Set;
+import java.util.function.Consumer;
 import java.util.function.UnaryOperator;
 
 /**
@@ -20,12 +21,15 @@ public final class StrictCall {
     private final String name;
     private final PendingWork inFlight = this::describeInFlight;
     private final PendingWork unread = this::describeUnread;
+    private final Consumer<Boolean> noteResponse;
+    private volatile boolean hasFailedAfterWrite;
     private volatile boolean mayBeStreaming;
     private volatile boolean hasBodyEnded;
 
-    StrictCall(Scope scope, String name) {
+    StrictCall(Scope scope, String name, boolean isSafeMethod) {
         this.scope = scope;
         this.name = name;
+        noteResponse = scope.noteCall(isSafeMethod);
         scope.track(inFlight);
     }
 
@@ -47,17 +51,26 @@ public final class StrictCall {
 
     /** Begins a call, which the name identifies in the reason for a rollback. */
     public static StrictCall begin(String name) {
-        return new StrictCall(XidContext.scope(), name);
+        return new StrictCall(XidContext.scope(), name, false);
     }
 
     /** Begins an HTTP call. */
     public static StrictCall begin(String method, URI url) {
-        return begin(name(method, url.toString()));
+        return new StrictCall(XidContext.scope(), name(method, url.toString()), Headers.SAFE_METHODS.contains(method));
     }
 
     /** Returns the name of an HTTP call, without the credentials and query of its URL. */
     public static String name(String method, String url) {
         return method + " " + url.replaceFirst("[?#].*", "").replaceFirst("//[^/]*@", "//");
+    }
+
+    /**
+     * Whether an HTTP request may have written, so that a client must fail the call if it repeats that request.
+     *
+     * @param headers as for {@link #check}; without a response, it returns null for every name
+     */
+    public static boolean mayHaveWritten(String method, UnaryOperator<String> headers) {
+        return Headers.mayHaveWritten(Headers.SAFE_METHODS.contains(method), headers.apply(Headers.WRITTEN));
     }
 
     private String describeInFlight() {
@@ -74,11 +87,14 @@ public final class StrictCall {
      * Applies the {@link Checks} to an HTTP response, before the call is ended. If the call may write, its success must
      * confirm the XID, and a body that may be a stream is pending work until {@link #bodyEnded}.
      *
-     * @param headers returns the first value of a response header, or null
+     * @param headers returns the values of a response header, separated by commas, or null
      * @throws IllegalStateException if the response is refused, which makes the transaction roll back
      */
     public void check(String method, int status, UnaryOperator<String> headers) {
-        if (status >= 400 || Headers.SAFE_METHODS.contains(method)) {
+        boolean isSafe = Headers.SAFE_METHODS.contains(method);
+        noteWritten(isSafe, status >= 400, headers.apply(Headers.WRITTEN));
+        // These redirects say that the request was not handled, and often come from outside the middleware.
+        if (status >= 400 || status == 307 || status == 308 || isSafe) {
             return;
         }
         String refusal = confirm(headers.apply(Headers.JOINED));
@@ -92,9 +108,15 @@ public final class StrictCall {
         }
     }
 
-    /** Takes the XID that a success confirms, or null. Returns why the transaction now rolls back, or null. */
+    /** Takes the values of the response's {@link Headers#WRITTEN}. */
+    void noteWritten(boolean isSafeMethod, boolean isError, String written) {
+        noteResponse.accept(Headers.mayHaveWritten(isSafeMethod, written));
+        hasFailedAfterWrite = isError && Headers.includes(written, "1");
+    }
+
+    /** Takes the XIDs that a success confirms, or null. Returns why the transaction now rolls back, or null. */
     String confirm(String joined) {
-        if (scope.xid == null || scope.xid.toString().equals(joined)) {
+        if (scope.xid == null || Headers.includes(joined, scope.xid.toString())) {
             return null;
         }
         String complaint = "the call " + name + " succeeded without confirming transaction " + scope.xid + " in "
@@ -133,6 +155,13 @@ public final class StrictCall {
 
     /** Ends the call. It can still fail afterward, for example while its body is read. */
     public void succeeded() {
+        if (hasFailedAfterWrite && scope.xid != null) {
+            String complaint = "the call " + name + " wrote, and then failed with a status that is allowed, so a commit"
+                    + " keeps its write; have that service refuse a request before it writes";
+            if (Checks.refuses("allowed error after a write", complaint)) {
+                XidContext.rollBackOnly(scope, complaint);
+            }
+        }
         scope.untrack(inFlight);
     }
 
@@ -143,9 +172,13 @@ public final class StrictCall {
 
     /** Ends the call with a failure, such as "status 503". */
     public void failed(String failure) {
+        fail(scope, name, failure);
+        scope.untrack(inFlight);
+    }
+
+    static void fail(Scope scope, String name, String failure) {
         if (scope.xid != null) {
             XidContext.rollBackOnly(scope, "the call " + name + " failed with " + failure);
-            scope.untrack(inFlight);
         }
     }
 }

@@ -13,6 +13,9 @@ import io.grpc.Status.Code;
 import java.util.List;
 import java.util.Map;
 import java.util.Set;
+import java.util.function.BiFunction;
+import java.util.function.Consumer;
+import java.util.function.UnaryOperator;
 
 /** Adds the XID of the calling thread to each gRPC call. */
 public final class XidClientInterceptor implements ClientInterceptor {
@@ -55,12 +58,12 @@ public final class XidClientInterceptor implements ClientInterceptor {
                 }
                 own.forEach((name, value) -> headers.put(key(name), value));
                 if (allowed == null) {
-                    super.start(heedingRollbackOnly(scope, method.getFullMethodName(), listener), headers);
+                    super.start(heedingHeaders(scope, method, listener), headers);
                     return;
                 }
-                var strict = new StrictCall(scope, method.getFullMethodName());
+                var strict = new StrictCall(scope, method.getFullMethodName(), method.isSafe());
                 try {
-                    super.start(ending(strict, listener), headers);
+                    super.start(ending(strict, method.isSafe(), listener), headers);
                 } catch (RuntimeException error) {
                     strict.failed(error);
                     throw error;
@@ -69,42 +72,49 @@ public final class XidClientInterceptor implements ClientInterceptor {
         };
     }
 
-    private static <R> ClientCall.Listener<R> heedingRollbackOnly(
-            Scope scope, String name, ClientCall.Listener<R> listener) {
-        return new SimpleForwardingClientCallListener<>(listener) {
-            @Override
-            public void onClose(Status status, Metadata trailers) {
-                if (trailers.containsKey(key(StrictCall.ROLLBACK_ONLY_HEADER))) {
-                    new StrictCall(scope, name).failed("status " + status.getCode());
-                }
-                super.onClose(status, trailers);
+    private static <R> ClientCall.Listener<R> heedingHeaders(
+            Scope scope, MethodDescriptor<?, R> method, ClientCall.Listener<R> listener) {
+        Consumer<Boolean> noteResponse = scope.noteCall(method.isSafe());
+        return closing(listener, (status, headers) -> {
+            noteResponse.accept(Headers.mayHaveWritten(method.isSafe(), headers.apply(Headers.WRITTEN)));
+            if (!headers.apply(StrictCall.ROLLBACK_ONLY_HEADER).isEmpty()) {
+                StrictCall.fail(scope, method.getFullMethodName(), "status " + status.getCode());
             }
-        };
+            return status;
+        });
     }
 
-    private <R> ClientCall.Listener<R> ending(StrictCall call, ClientCall.Listener<R> listener) {
-        return new SimpleForwardingClientCallListener<>(listener) {
-            private String joined;
+    private <R> ClientCall.Listener<R> ending(StrictCall call, boolean isSafeMethod, ClientCall.Listener<R> listener) {
+        return closing(listener, (received, headers) -> {
+            call.noteWritten(isSafeMethod, !received.isOk(), headers.apply(Headers.WRITTEN));
+            String refusal = received.isOk() ? call.confirm(headers.apply(Headers.JOINED)) : null;
+            Status status = refusal == null ? received : Status.ABORTED.withDescription(refusal);
+            boolean isRollbackOnly = !headers.apply(StrictCall.ROLLBACK_ONLY_HEADER).isEmpty();
+            if (!isRollbackOnly && (status.isOk() || allowed.contains(status.getCode()))) {
+                call.succeeded();
+            } else {
+                call.failed("status " + status.getCode());
+            }
+            return status;
+        });
+    }
 
+    /** Lets a function decide the status. It sees headers and trailers as one, because services use either. */
+    private static <R> ClientCall.Listener<R> closing(
+            ClientCall.Listener<R> listener, BiFunction<Status, UnaryOperator<String>, Status> decide) {
+        var received = new Metadata();
+        UnaryOperator<String> values = name -> String.join(",", XidServerInterceptor.values(received, name));
+        return new SimpleForwardingClientCallListener<>(listener) {
             @Override
             public void onHeaders(Metadata headers) {
-                joined = headers.get(key(Headers.JOINED));
+                received.merge(headers);
                 super.onHeaders(headers);
             }
 
             @Override
-            public void onClose(Status received, Metadata trailers) {
-                // A response without messages may have its headers among the trailers.
-                String refusal = !received.isOk() ? null
-                        : call.confirm(joined != null ? joined : trailers.get(key(Headers.JOINED)));
-                Status status = refusal == null ? received : Status.ABORTED.withDescription(refusal);
-                boolean isRollbackOnly = trailers.containsKey(key(StrictCall.ROLLBACK_ONLY_HEADER));
-                if (!isRollbackOnly && (status.isOk() || allowed.contains(status.getCode()))) {
-                    call.succeeded();
-                } else {
-                    call.failed("status " + status.getCode());
-                }
-                super.onClose(status, trailers);
+            public void onClose(Status status, Metadata trailers) {
+                received.merge(trailers);
+                super.onClose(decide.apply(status, values), trailers);
             }
         };
     }

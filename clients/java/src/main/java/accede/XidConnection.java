@@ -12,6 +12,8 @@ final class XidConnection extends Forwarder {
     private final Checkout checkout;
     /** The wrapped connection, if this forwards to one of its statements or to its metadata. */
     private final Connection owner;
+    /** Null unless this forwards to a statement. */
+    private final Statement statement;
     /** The text of a prepared statement, or null. */
     private final String prepared;
     /** Whether this forwards to a statement whose rows can write, which no wrapper sees. */
@@ -22,8 +24,8 @@ final class XidConnection extends Forwarder {
         this.checkout = checkout;
         this.owner = owner;
         this.prepared = prepared;
-        isUpdatable = target instanceof Statement statement
-                && statement.getResultSetConcurrency() == ResultSet.CONCUR_UPDATABLE;
+        statement = target instanceof Statement own ? own : null;
+        isUpdatable = statement != null && statement.getResultSetConcurrency() == ResultSet.CONCUR_UPDATABLE;
     }
 
     static Connection wrap(Connection connection, XidDataSource.Container container, Runnable leaveGate)
@@ -62,10 +64,11 @@ final class XidConnection extends Forwarder {
     private Object route(String name, Object[] arguments, Checkout.Call call) throws Throwable {
         // The driver's own interfaces can write too, for example with COPY.
         if (name.equals("unwrap")) {
-            return checkout.execute(null, call);
+            return checkout.execute(null, null, call);
         }
         if (name.startsWith("execute")) {
-            return checkout.execute(isUpdatable ? null : arguments == null ? prepared : (String) arguments[0], call);
+            String sql = arguments == null ? prepared : (String) arguments[0];
+            return checkout.execute(isUpdatable ? null : sql, statement, call);
         }
         if (owner != null) {
             return call.run();

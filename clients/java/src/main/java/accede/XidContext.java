@@ -30,8 +30,8 @@ public final class XidContext {
     /**
      * Runs the work in the given transaction, or in none if {@code xid} is null.
      *
-     * @throws RolledBackException if the work returned after {@link #rollBackOnly}, and no enclosing call or request
-     *     can report that
+     * @throws RolledBackException if the work returned after {@link #rollBackOnly} or before an inner transaction in
+     *     another thread, and no enclosing call or request can report that
      */
     public static <T, E extends Exception> T with(Xid xid, Work<T, E> work) throws E {
         Scope outer = scope();
@@ -41,16 +41,22 @@ public final class XidContext {
         }
         Scope scope = Scope.borrowing(xid, outer.client);
         T value;
+        String objection;
         try {
             value = in(scope, work);
+            scope.checkConflict();
         } finally {
             scope.finishUnchecked();
+            scope.describePending(InnerTransaction.class).ifPresent(scope::rollBackOnly);
             scope.end();
             OutcomePoller.watch(scope);
+            objection = scope.rollBackReason();
+            if (objection != null) {
+                Accede.orDefault(scope.client).tryRollBack(xid, objection);
+            }
         }
-        if (scope.rollBackReason() != null) {
-            Accede.orDefault(scope.client).tryRollBack(xid, scope.rollBackReason());
-            throw RolledBackException.requested(xid, scope.rollBackReason(), false);
+        if (objection != null) {
+            throw RolledBackException.requested(xid, objection, false);
         }
         return value;
     }

@@ -21,7 +21,7 @@ import java.util.Objects;
  *
  * <p>Under an XID it holds the response until the application is done, and replaces a success by 424 if the request's
  * work is not all in the transaction. A stream of events, or a body over 1 MiB, is released early, and later writes
- * are refused.
+ * are refused. A request that writes, and then throws or responds with a 5xx, rolls the transaction back.
  *
  * <p>For asynchronous requests, register it with async support and for the dispatcher types REQUEST and ASYNC. Tasks
  * passed to {@link AsyncContext#start} run in the transaction of the thread that passes them.
@@ -50,7 +50,7 @@ public final class XidFilter implements Filter {
         return new XidFilter(admission.localByDefault());
     }
 
-    /** Returns a copy whose requests' hooks ask this client for outcomes, instead of the environment's. */
+    /** Returns a copy that asks this client for outcomes and rollbacks, instead of the environment's. */
     public XidFilter client(Accede accede) {
         return new XidFilter(admission.with(Objects.requireNonNull(accede)));
     }
@@ -83,7 +83,7 @@ public final class XidFilter implements Filter {
             return;
         }
         if (scope.xid != null) {
-            var exchange = new Exchange(scope, (HttpServletResponse) response);
+            var exchange = new Exchange(scope, http, (HttpServletResponse) response);
             request.setAttribute(EXCHANGE, exchange);
             exchange.dispatch(AsyncRequest.wrap(http, exchange), exchange.response, chain);
             return;

@@ -5,6 +5,7 @@ import java.net.Authenticator;
 import java.net.CookieHandler;
 import java.net.ProxySelector;
 import java.net.http.HttpClient;
+import java.net.http.HttpHeaders;
 import java.net.http.HttpRequest;
 import java.net.http.HttpResponse;
 import java.net.http.HttpResponse.BodyHandler;
@@ -19,6 +20,8 @@ import java.util.Set;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CompletionException;
 import java.util.concurrent.Executor;
+import java.util.function.Consumer;
+import java.util.function.UnaryOperator;
 import java.util.stream.Collectors;
 import javax.net.ssl.SSLContext;
 import javax.net.ssl.SSLParameters;
@@ -69,21 +72,26 @@ public final class XidHttpClient extends HttpClient {
         return allowed != null && XidContext.current().isPresent();
     }
 
-    private static <T> BodyHandler<T> heedingRollbackOnly(HttpRequest request, BodyHandler<T> body) {
+    private static <T> BodyHandler<T> heedingHeaders(HttpRequest request, BodyHandler<T> body) {
         Scope scope = XidContext.scope();
+        Consumer<Boolean> noteResponse = scope.noteCall(Headers.SAFE_METHODS.contains(request.method()));
         return scope.xid == null ? body : response -> {
+            noteResponse.accept(StrictCall.mayHaveWritten(request.method(), values(response.headers())));
             if (response.headers().firstValue(StrictCall.ROLLBACK_ONLY_HEADER).isPresent()) {
-                new StrictCall(scope, StrictCall.name(request.method(), request.uri().toString()))
-                        .failed("status " + response.statusCode());
+                StrictCall.fail(scope, StrictCall.name(request.method(), request.uri().toString()),
+                        "status " + response.statusCode());
             }
             return body.apply(response);
         };
     }
 
+    private static UnaryOperator<String> values(HttpHeaders headers) {
+        return name -> String.join(",", headers.allValues(name));
+    }
+
     private void end(StrictCall call, HttpRequest request, HttpResponse<?> response) {
         try {
-            call.check(request.method(), response.statusCode(),
-                    name -> response.headers().firstValue(name).orElse(null));
+            call.check(request.method(), response.statusCode(), values(response.headers()));
         } catch (IllegalStateException refused) {
             // The caller never gets the body, which may be a stream.
             if (response.body() instanceof AutoCloseable stream) {
@@ -102,7 +110,7 @@ public final class XidHttpClient extends HttpClient {
     @Override
     public <T> HttpResponse<T> send(HttpRequest request, BodyHandler<T> body) throws IOException, InterruptedException {
         if (!isWatched()) {
-            return client.send(withXid(request), heedingRollbackOnly(request, body));
+            return client.send(withXid(request), heedingHeaders(request, body));
         }
         var call = StrictCall.begin(request.method(), request.uri());
         try {
@@ -124,7 +132,7 @@ public final class XidHttpClient extends HttpClient {
     public <T> CompletableFuture<HttpResponse<T>> sendAsync(
             HttpRequest request, BodyHandler<T> body, PushPromiseHandler<T> pushes) {
         if (!isWatched()) {
-            return client.sendAsync(withXid(request), heedingRollbackOnly(request, body), pushes);
+            return client.sendAsync(withXid(request), heedingHeaders(request, body), pushes);
         }
         var call = StrictCall.begin(request.method(), request.uri());
         try {

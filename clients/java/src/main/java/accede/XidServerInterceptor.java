@@ -36,7 +36,7 @@ public final class XidServerInterceptor implements ServerInterceptor {
         return new XidServerInterceptor(admission.localByDefault());
     }
 
-    /** Returns a copy whose calls' hooks ask this client for outcomes, instead of the environment's. */
+    /** Returns a copy that asks this client for outcomes and rollbacks, instead of the environment's. */
     public XidServerInterceptor client(Accede accede) {
         return new XidServerInterceptor(admission.with(Objects.requireNonNull(accede)));
     }
@@ -62,7 +62,7 @@ public final class XidServerInterceptor implements ServerInterceptor {
         return new Listener<Q>(scope, held::runPart, held::finishScope).start(() -> next.startCall(held, headers));
     }
 
-    private static List<String> values(Metadata headers, String name) {
+    static List<String> values(Metadata headers, String name) {
         var values = new ArrayList<String>();
         Objects.requireNonNullElse(headers.getAll(XidClientInterceptor.key(name)), List.<String>of())
                 .forEach(values::add);

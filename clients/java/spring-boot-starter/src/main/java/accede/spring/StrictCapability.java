@@ -22,8 +22,8 @@ import java.util.function.UnaryOperator;
 import java.util.stream.Collectors;
 
 /**
- * Makes a Feign client send the XID, and roll the transaction back after a failed call. Only the last attempt of a call
- * counts. The starter adds it to each {@code @FeignClient}.
+ * Makes a Feign client send the XID, and roll the transaction back after a failed call. An attempt that is retried
+ * counts too, if it may have written. The starter adds it to each {@code @FeignClient}.
  */
 public final class StrictCapability implements Capability {
     private static final ThreadLocal<Attempt> LAST = new ThreadLocal<>();
@@ -42,18 +42,29 @@ public final class StrictCapability implements Capability {
             if (attempt == null) {
                 return client.execute(withXid(request), options);
             }
+            if (attempt.mayHaveWritten) {
+                // Without a response, that is the only error which Feign retries.
+                String failure = attempt.status == 0 ? "an IOException" : "status " + attempt.status;
+                attempt.call.failed(failure + attempt.where() + ", and was repeated although it may have written");
+            }
+            String method = request.httpMethod().name();
             attempt.request = request;
             attempt.status = 0;
+            attempt.mayHaveWritten = StrictCall.mayHaveWritten(method, name -> null);
             Response response = client.execute(withXid(request), options);
             attempt.status = response.status();
+            attempt.mayHaveWritten = StrictCall.mayHaveWritten(method, headers(response));
             attempt.isRollbackOnly = response.headers().containsKey(StrictCall.ROLLBACK_ONLY_HEADER);
             return checked(attempt.call, request, response);
         };
     }
 
+    private static UnaryOperator<String> headers(Response response) {
+        return name -> String.join(",", response.headers().getOrDefault(name, List.of()));
+    }
+
     private static Response checked(StrictCall call, Request request, Response response) throws IOException {
-        UnaryOperator<String> headers =
-                name -> response.headers().getOrDefault(name, List.of()).stream().findFirst().orElse(null);
+        UnaryOperator<String> headers = headers(response);
         try {
             call.check(request.httpMethod().name(), response.status(), headers);
         } catch (IllegalStateException refused) {
@@ -129,6 +140,7 @@ public final class StrictCapability implements Capability {
         private Request request;
         private int status;
         private boolean isRollbackOnly;
+        private boolean mayHaveWritten;
 
         Attempt(StrictCall call) {
             this.call = call;

@@ -60,7 +60,7 @@ final class StrictExchangeFilter implements ExchangeFilterFunction {
                     hasResponded.set(true);
                     try {
                         call.check(request.method().name(), response.statusCode().value(),
-                                response.headers().asHttpHeaders()::getFirst);
+                                name -> String.join(",", response.headers().header(name)));
                     } catch (IllegalStateException refused) {
                         return response.releaseBody().then(Mono.<ClientResponse>error(refused));
                     }

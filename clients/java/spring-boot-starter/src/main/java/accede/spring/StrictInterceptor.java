@@ -17,8 +17,8 @@ import org.springframework.http.client.ClientHttpResponse;
 
 /**
  * Makes a {@code RestClient} or {@code RestTemplate} send the XID, and roll the transaction back after a failed call.
- * The starter adds it to clients that are beans or come from Spring Boot's builders. Add it to any other client as
- * the first interceptor, so that it sees only the last attempt of one that retries.
+ * The starter adds it to clients that are beans or come from Spring Boot's builders. Add it to any other client. It
+ * does not see a lost response that a later interceptor retries, so let those retry only calls that do not write.
  */
 public final class StrictInterceptor implements ClientHttpRequestInterceptor, Ordered {
     private static final String ALLOWED = StrictInterceptor.class.getName();
@@ -52,7 +52,8 @@ public final class StrictInterceptor implements ClientHttpRequestInterceptor, Or
             ClientHttpResponse response = execution.execute(request, body);
             int status = response.getStatusCode().value();
             try {
-                call.check(request.getMethod().name(), status, response.getHeaders()::getFirst);
+                call.check(request.getMethod().name(), status,
+                        name -> String.join(",", response.getHeaders().getValuesAsList(name)));
             } catch (IllegalStateException refused) {
                 response.close();
                 throw refused;

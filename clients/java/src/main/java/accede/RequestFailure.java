@@ -1,0 +1,60 @@
+package accede;
+
+import java.io.IOException;
+import java.lang.System.Logger.Level;
+import java.time.Duration;
+
+/**
+ * Rolls the transaction back if a called request fails after it has written. That cannot be left to the caller, whose
+ * transport may hide the failure by repeating the request, and with it the writes.
+ */
+final class RequestFailure {
+    private static final System.Logger LOG = System.getLogger(RequestFailure.class.getName());
+    private static final Duration TIMEOUT = Duration.ofSeconds(3);
+
+    private final Scope scope;
+    private final String request;
+    /** Null until the coordinator has been asked. */
+    private volatile Boolean isRolledBack;
+
+    RequestFailure(Scope scope, String request) {
+        this.scope = scope;
+        this.request = request;
+    }
+
+    /**
+     * Takes a failure of the finished scope, such as "responded with 503". Returns whether the caller may see it.
+     * Otherwise the response must be replaced by one that transports do not retry.
+     */
+    boolean report(String failure, boolean isServerError) {
+        if (!scope.hasWritten()) {
+            return true;
+        }
+        String reason = request + " wrote, and then " + failure;
+        if (!isServerError && scope.rollBackReason() == null && !Checks.refuses("error after a write", reason
+                + ", so a caller that allows this status commits the write; refuse a request before it writes")) {
+            return true;
+        }
+        scope.rollBackOnly(reason);
+        if (isRolledBack == null) {
+            isRolledBack = rollBack(reason);
+        }
+        return isRolledBack;
+    }
+
+    private boolean rollBack(String reason) {
+        String obstacle = "it has already committed";
+        try {
+            Answer answer = Accede.orDefault(scope.client).coordinator()
+                    .callOnce(Rpc.ROLL_BACK, Accede.rollBackRequest(scope.xid, reason), TIMEOUT);
+            if (answer.outcome() == Outcome.ROLLED_BACK) {
+                return true;
+            }
+        } catch (IOException | IllegalArgumentException error) {
+            obstacle = error.getMessage() + "; check ACCEDE_COORDINATOR and the credentials of this service";
+        }
+        LOG.log(Level.ERROR, "{0}, but transaction {1} could not be rolled back, so the response becomes 424 or ABORTED"
+                + " unless it has left: {2}", reason, scope.xid, obstacle);
+        return false;
+    }
+}
