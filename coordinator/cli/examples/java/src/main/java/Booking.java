@@ -34,7 +34,7 @@ public final class Booking {
     /** A global transaction: returning commits in both databases, an exception undoes both. */
     static void book(Stay stay) throws Exception {
         // If this service dies, its rows stay locked until the timeout, so keep that short.
-        ACCEDE.transaction("book", Duration.ofSeconds(15L + stay.seconds()), () -> {
+        ACCEDE.transaction("book", Duration.ofSeconds(30), () -> {
             try (var connection = POOL.getConnection();
                     var insert = connection.prepareStatement("INSERT INTO booking (room, guest) VALUES (?, ?)")) {
                 insert.setString(1, stay.room());
