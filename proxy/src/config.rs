@@ -38,6 +38,8 @@ pub struct HeldConfig {
     pub lock_wait: Duration,
     /// The weakest isolation level of a held session.
     pub isolation: Isolation,
+    /// Reads that may precede a write wait for the undecided writers of their rows.
+    pub reads_wait: bool,
     /// The settings to copy between sessions, although no statement or function names them.
     pub copied_settings: Vec<String>,
     /// Where the proxies of the service's other replicas connect.
@@ -54,6 +56,7 @@ impl Default for HeldConfig {
             max_hold: Duration::from_secs(60),
             lock_wait: Duration::from_secs(10),
             isolation: Isolation::ReadCommitted,
+            reads_wait: false,
             copied_settings: Vec::new(),
             peer_listen: ([127, 0, 0, 1], 0).into(),
             peer_address: None,

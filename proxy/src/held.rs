@@ -64,17 +64,20 @@ impl Holder {
     /// Returns the state, and the listener for the other replicas' proxies.
     pub(crate) async fn new(config: &Config, held: &HeldConfig) -> Result<(Self, Listener), Error> {
         let (peers, listener) = Peers::bind(config, held).await?;
+        let options = Options {
+            commits_last: held.commits_last,
+            isolation: held.isolation,
+            reads_wait: held.reads_wait,
+            lock_wait: held.lock_wait,
+            copied_settings: held.copied_settings.clone(),
+            has_written: HAS_WRITTEN,
+            is_mark: IS_MARK,
+        };
         let holder = Self {
             config: held.clone(),
-            options: Options {
-                commits_last: held.commits_last,
-                isolation: held.isolation,
-                copied_settings: held.copied_settings.clone(),
-                has_written: HAS_WRITTEN,
-                is_mark: IS_MARK,
-            },
+            catalogs: Catalogs::new(&options),
+            options,
             pool: Pool::new(held),
-            catalogs: Catalogs::default(),
             peers,
             holdings: Mutex::default(),
             branches: TaskTracker::new(),

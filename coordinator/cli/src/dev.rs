@@ -123,6 +123,9 @@ fn check_flags(given: &Dev, urls: &[DatabaseUrl]) -> Result<(), Failure> {
     if !has_mysql && (given.require_transaction || given.mysql != MySqlOptions::default()) {
         return Err(crate::proxy::only_for_mysql());
     }
+    if given.reads.is_some() && given.mode != ProxyMode::Held {
+        return Err(Failure::usage("--reads needs --mode held"));
+    }
     if has_mysql && given.mode != ProxyMode::At {
         return Err(Failure::usage(
             "on MySQL and MariaDB, the proxy has only --mode at; remove --mode, or use PostgreSQL",

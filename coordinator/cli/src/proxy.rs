@@ -4,7 +4,7 @@ use accede_proxy::{Config, Error, HeldConfig, Isolation, MySqlConfig, Proxy, wit
 use accede_rm_agent::mariadb;
 
 use crate::{
-    args::{self, HeldIsolation, HeldOptions, MySqlOptions, ProxyMode},
+    args::{self, HeldIsolation, HeldOptions, HeldReads, MySqlOptions, ProxyMode},
     failure::Failure,
     output::Output,
     relay::{agent_builder, postgres_pool},
@@ -163,6 +163,7 @@ fn held_config(given: &args::Proxy) -> Result<Option<HeldConfig>, Failure> {
     if flags.isolation == Some(HeldIsolation::RepeatableRead) {
         held.isolation = Isolation::RepeatableRead;
     }
+    held.reads_wait = flags.reads == Some(HeldReads::Wait);
     held.copied_settings.clone_from(&flags.copy_setting);
     held.peer_listen = flags.peer_listen.unwrap_or(held.peer_listen);
     held.peer_address.clone_from(&flags.peer_address);

@@ -1,13 +1,14 @@
-//! Reads what the database's functions and constraints do, and keeps that up to date.
+//! Reads what the database's functions and constraints do, and who holds its locks, on one session.
 
 use std::{
     sync::Arc,
     time::{Duration, Instant},
 };
 
+use accede_proto::Xid;
 use accede_proxy_wire::{
     ErrorResponse, Rows,
-    held::{Catalog, Effects, Server},
+    held::{Catalog, Effects, Options, Server, Undecided, undecided_query},
 };
 use accede_rm_agent::proxied::Functions;
 use parking_lot::Mutex;
@@ -26,16 +27,19 @@ use crate::{
 /// How long a function that was replaced, or a constraint that was altered, can go unnoticed.
 const MAX_AGE: Duration = Duration::from_secs(5);
 
-/// Prepares a query whose result changes when a function or a constraint is created. The lock
+/// Prepares a query whose result changes when a function, constraint or view is created. The lock
 /// timeout is for `pg_get_functiondef`, which locks the tables in a function's parsed body.
-const PREPARE_NEWEST: &str = "SET client_encoding = UTF8; SET lock_timeout = 50; PREPARE newest AS
-    SELECT (SELECT max(oid) FROM pg_catalog.pg_proc), (SELECT max(oid) FROM pg_catalog.pg_constraint)";
+const PREPARE_NEWEST: &str = "SET client_encoding = UTF8; SET lock_timeout = 50; SET jit = off;
+    PREPARE newest AS
+    SELECT (SELECT max(oid) FROM pg_catalog.pg_proc), (SELECT max(oid) FROM pg_catalog.pg_constraint),
+           (SELECT max(oid) FROM pg_catalog.pg_rewrite)";
 
-/// Whether a constraint is deferrable but begins as immediate, and a number that changes with any
-/// function.
+/// Whether a constraint is deferrable but begins as immediate, and numbers that change with any
+/// function or view.
 const SUMMARY: &str = "
     SELECT EXISTS (SELECT FROM pg_catalog.pg_constraint WHERE condeferrable AND NOT condeferred),
-           (SELECT sum(xmin::text::int8) FROM pg_catalog.pg_proc WHERE oid >= 16384)";
+           (SELECT sum(xmin::text::int8) FROM pg_catalog.pg_proc WHERE oid >= 16384),
+           (SELECT sum(xmin::text::int8) FROM pg_catalog.pg_rewrite WHERE oid >= 16384)";
 
 /// The name, kind and body of each function. Of a parsed body, the names that it calls are enough,
 /// unless it calls `set_config` and `$1` is true.
@@ -50,8 +54,24 @@ const FUNCTIONS: &str = r"
     WHERE p.oid >= 16384 AND prolang NOT IN (12, 13)
       AND pronamespace IS DISTINCT FROM pg_catalog.to_regnamespace('accede_capture')";
 
-#[derive(Default)]
+/// The volatile functions, except those without effects, and the views that call one.
+const VOLATILE: &str = r"
+    WITH RECURSIVE functions AS (
+      SELECT oid, proname FROM pg_catalog.pg_proc
+      WHERE provolatile = 'v' AND (oid >= 16384 OR proname <> 'clock_timestamp')
+    ), views AS (
+      SELECT ev_class FROM pg_catalog.pg_rewrite r, regexp_matches(ev_action::text, ':funcid (\d+)', 'g') id
+      WHERE r.oid >= 16384 AND ev_type = '1' AND id[1]::oid IN (SELECT oid FROM functions)
+      UNION
+      SELECT r.ev_class FROM views JOIN pg_catalog.pg_depend d ON d.refobjid = views.ev_class
+      JOIN pg_catalog.pg_rewrite r ON r.oid = d.objid AND r.ev_type = '1')
+    SELECT 'function', proname FROM functions
+    UNION SELECT 'view', relname FROM views JOIN pg_catalog.pg_class ON oid = ev_class";
+
 pub(super) struct Catalogs {
+    /// Present if reads wait.
+    undecided_query: Option<String>,
+    undecided: Mutex<Arc<Undecided>>,
     current: Mutex<Arc<Catalog>>,
     reader: tokio::sync::Mutex<Option<Reader>>,
 }
@@ -66,6 +86,46 @@ struct Reader {
 }
 
 impl Catalogs {
+    pub(super) fn new(options: &Options) -> Self {
+        Self {
+            undecided_query: options.reads_wait.then(|| undecided_query(options)),
+            undecided: Mutex::default(),
+            current: Mutex::default(),
+            reader: tokio::sync::Mutex::default(),
+        }
+    }
+
+    /// The undecided writers at the last refresh.
+    pub(super) fn undecided(&self) -> Arc<Undecided> {
+        Arc::clone(&self.undecided.lock())
+    }
+
+    /// How long a session has been waiting for a lock, if it is known to be.
+    pub(super) async fn lock_wait_of(
+        &self,
+        backend: i64,
+        pool: &Pool,
+        upstream: &Upstream,
+    ) -> Option<Duration> {
+        let sql = format!(
+            "SELECT ceil(extract(epoch FROM clock_timestamp() - waitstart) * 1000) \
+             FROM pg_catalog.pg_locks WHERE pid = {backend} AND NOT granted"
+        );
+        self.refresh(pool, upstream).await.ok()?;
+        let mut slot = self.reader.lock().await;
+        let mut reader = slot.take()?;
+        let rows = timeout(CONNECT_TIMEOUT, link::ask(&mut reader.server, &sql))
+            .await
+            .ok()?
+            .ok()?;
+        *slot = Some(reader);
+        rows.concat()
+            .first()?
+            .parse()
+            .ok()
+            .map(Duration::from_millis)
+    }
+
     pub(super) fn current(&self) -> Arc<Catalog> {
         Arc::clone(&self.current.lock())
     }
@@ -97,6 +157,9 @@ impl Catalogs {
             }
             let mut server = pool.open(upstream).await?;
             link::ask(&mut server, PREPARE_NEWEST).await?;
+            if let Some(query) = &self.undecided_query {
+                link::ask(&mut server, &format!("PREPARE undecided AS {query}")).await?;
+            }
             let mut reader = Reader {
                 server,
                 newest: Rows::new(),
@@ -115,7 +178,20 @@ impl Catalogs {
 
     async fn check(&self, reader: &mut Reader) -> Result<(), ErrorResponse> {
         let now = clock::now();
-        let newest = link::ask(&mut reader.server, "EXECUTE newest").await?;
+        let questions = match self.undecided_query {
+            Some(_) => "EXECUTE newest; EXECUTE undecided",
+            None => "EXECUTE newest",
+        };
+        let mut newest = link::ask(&mut reader.server, questions).await?;
+        let mut undecided = Undecided::new();
+        for [table, xid] in newest.iter().skip(1).filter_map(|row| row.first_chunk()) {
+            undecided
+                .entry(table.clone())
+                .or_default()
+                .extend(xid.parse::<Xid>());
+        }
+        *self.undecided.lock() = Arc::new(undecided);
+        newest.truncate(1);
         if newest != reader.newest || now - reader.read > MAX_AGE {
             let summary = link::ask(&mut reader.server, SUMMARY).await?;
             if summary != reader.summary {
@@ -134,12 +210,28 @@ impl Catalogs {
                 let mut catalog = from_functions(&functions);
                 catalog.has_immediate_constraints =
                     summary.concat().first().is_some_and(|has| has == "t");
+                if self.undecided_query.is_some() {
+                    add_volatile(
+                        &mut catalog,
+                        &link::ask(&mut reader.server, VOLATILE).await?,
+                    );
+                }
                 *self.current.lock() = Arc::new(catalog);
             }
             (reader.newest, reader.read) = (newest, now);
         }
         reader.checked = now;
         Ok(())
+    }
+}
+
+fn add_volatile(catalog: &mut Catalog, rows: &Rows) {
+    for [kind, name] in rows.iter().filter_map(|row| row.first_chunk()) {
+        if kind == "view" {
+            catalog.volatile_views.push(name.clone());
+        } else {
+            catalog.volatile_functions.insert(name.clone());
+        }
     }
 }
 

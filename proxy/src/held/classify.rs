@@ -1,5 +1,6 @@
 //! Splits a text into statements, and finds out what each means for a held session.
 
+mod query;
 #[cfg(test)]
 mod tests;
 
@@ -13,7 +14,7 @@ use accede_rm_agent::proxied::{Body, Mode, Token, Tokens};
 use bytes::Bytes;
 
 use crate::{
-    classify::{refusal, xid_change},
+    classify::{own_setting, refusal, xid_change},
     long_text::LONG_TEXT_BYTES,
     statements::{self, Scanned, control},
 };
@@ -31,7 +32,7 @@ const RECENT_KINDS: usize = 16;
 /// Splits the text of a Query or Parse message into its statements, and classifies them for held
 /// mode. A text without any gives one statement that does nothing.
 #[must_use]
-pub fn split(bytes: &Bytes) -> Vec<Part> {
+pub fn split(bytes: &Bytes, reads_wait: bool) -> Vec<Part> {
     // In other encodings too, any byte beyond ASCII is part of a word, a string or a comment.
     let letter = |&byte: &u8| {
         if byte.is_ascii() {
@@ -43,8 +44,13 @@ pub fn split(bytes: &Bytes) -> Vec<Part> {
     let text =
         str::from_utf8(bytes).map_or_else(|_| bytes.iter().map(letter).collect(), Cow::Borrowed);
     let (mut parts, mut recent) = (Vec::new(), VecDeque::new());
-    let mut add = |statement: Scanned<'_>, span: Range<usize>| {
-        let like = share(classify(statement, bytes.slice(span.clone())), &mut recent);
+    let mut add = |mut statement: Scanned<'_>, span: Range<usize>| {
+        let mut sql = classify(&mut statement, bytes.slice(span.clone()));
+        let only_queries = sql.access < Access::Write && !sql.effects.locks_rows;
+        if reads_wait && only_queries && !statement.reader.is_abridged() {
+            sql.query = query::read(statement.tokens(), &text[span.clone()]);
+        }
+        let like = share(sql, &mut recent);
         parts.push(Part { span, like });
     };
     // A single statement keeps the comments around it, which may be hints.
@@ -115,7 +121,7 @@ fn is_query(tokens: Tokens<'_>) -> bool {
     tokens.is(0, QUERIES) || tokens.is_symbol(0, "(")
 }
 
-fn classify(mut statement: Scanned<'_>, text: Bytes) -> Sql {
+fn classify(statement: &mut Scanned<'_>, text: Bytes) -> Sql {
     let body = std::mem::take(&mut statement.reader.body);
     let (tokens, keywords) = (statement.tokens(), &statement.keywords);
     if let Some((kind, refusal)) = control::read(tokens) {
@@ -167,7 +173,7 @@ fn classify(mut statement: Scanned<'_>, text: Bytes) -> Sql {
         effects,
         ..Sql::default()
     };
-    if let Some(change) = xid_change(&statement, Mode::Xa).filter(|_| runs_now) {
+    if let Some(change) = xid_change(statement, Mode::Xa).filter(|_| runs_now) {
         follow_xid(&mut sql, change);
     }
     with_kind(sql, tokens)
@@ -218,7 +224,17 @@ fn with_kind(sql: Sql, tokens: Tokens<'_>) -> Sql {
             .flatten()
             .map(|at| at + 1)
     });
-    let kind = if tokens.is(0, "copy") {
+    let kind = if let Some(value) = own_setting(tokens, "reads") {
+        match value {
+            "" | "wait" | "nowait" => Kind::SetReads {
+                waits: value != "nowait",
+            },
+            _ => Kind::Invalid(ErrorResponse::new(
+                codes::INVALID_PARAMETER_VALUE,
+                "invalid value for accede.reads; use 'wait' or 'nowait'",
+            )),
+        }
+    } else if tokens.is(0, "copy") {
         Kind::Copy
     } else if tokens.is(0, "lock") {
         Kind::Lock

@@ -11,7 +11,7 @@ use std::{
 use accede_proto::Xid;
 use accede_proxy_wire::{
     ErrorResponse, codes,
-    held::{Catalog, Entry, Event, Host, Kind, Part, Pipe, Wait},
+    held::{Catalog, Entry, Event, Host, Kind, Part, Pipe, Undecided, Wait},
     loss::Loss,
 };
 use accede_rm_agent::proxied::held::Deadlock;
@@ -37,6 +37,9 @@ const PEER_IDLE: Duration = Duration::from_secs(5);
 /// How long a client's response waits until the coordinator knows why its transaction has failed.
 /// Otherwise the client's own rollback request could overtake the reason.
 const REPORT_WAIT: Duration = Duration::from_secs(1);
+
+/// How long after `--lock-wait` the proxy itself ends a wait for a lock.
+const LOCK_WAIT_GRACE: Duration = Duration::from_millis(100);
 
 pub(super) struct ClientHost<'a> {
     shared: &'a Arc<Shared>,
@@ -168,6 +171,20 @@ async fn interruption(holding: Option<&Holding>, may_yield: bool) -> Event {
     }
 }
 
+/// Returns once a session has waited for one lock for longer than `--lock-wait`. The server ends such
+/// a wait first, unless the client or a function has changed `lock_timeout`.
+async fn lock_timeout(shared: &Shared, holder: &Holder, backend: i64) {
+    let limit = holder.config.lock_wait + LOCK_WAIT_GRACE;
+    let mut waited = Duration::ZERO;
+    while waited < limit {
+        sleep(limit.saturating_sub(waited)).await;
+        let asked = holder
+            .catalogs
+            .lock_wait_of(backend, &holder.pool, &shared.upstream);
+        waited = Box::pin(asked).await.unwrap_or_default();
+    }
+}
+
 /// Writes output until input arrives, or until there may be room for input that was not read.
 async fn transfer(client: &mut Pipe<Link>, server: &mut Pipe<Link>, wait: Wait) {
     poll_fn(|context| {
@@ -187,7 +204,9 @@ impl Host for ClientHost<'_> {
     type Turn = Turn;
 
     fn split(&self, text: &Bytes) -> Vec<Part> {
-        let mut parts = reading(text, || classify::split(text));
+        let mut parts = reading(text, || {
+            classify::split(text, self.holder.config.reads_wait)
+        });
         for Part { like, .. } in parts.iter_mut().filter(|_| !self.is_own_database) {
             if matches!(like.kind, Kind::SetScope(scope) if scope.xid().is_some()) {
                 Arc::make_mut(like).kind = Kind::Invalid(self.shared.upstream.other_database());
@@ -207,6 +226,14 @@ impl Host for ClientHost<'_> {
 
     fn catalog(&self) -> Arc<Catalog> {
         self.holder.catalogs.current()
+    }
+
+    async fn undecided(&self) -> Arc<Undecided> {
+        let Holder { catalogs, pool, .. } = &**self.holder;
+        if let Err(error) = catalogs.refresh(pool, &self.shared.upstream).await {
+            tracing::warn!(%error, "cannot see the undecided writers, so a read may not wait for them");
+        }
+        catalogs.undecided()
     }
 
     fn set_cancel_key(&mut self, key: &[u8]) {
@@ -253,21 +280,23 @@ impl Host for ClientHost<'_> {
             }
             sleep(PEER_IDLE).await;
         };
-        tokio::select! {
+        let overdue = lock_timeout(shared, self.holder, backend);
+        let event = tokio::select! {
             biased;
             event = interruption(holding, wait.may_yield) => return event,
-            () = canceled(self.cancelable.as_ref()) => {}
+            () = canceled(self.cancelable.as_ref()) => Event::Io,
             result = io => return match result {
                 Ok(()) => Event::Io,
                 Err(Deadlock(why)) => Event::RolledBack(ErrorResponse::new(codes::DEADLOCK_DETECTED, &why)),
             },
             () = &mut self.stopping, if wait.is_idle => return Event::Stopping,
             () = abandoned, if wait.is_idle && self.is_peer => return Event::Stopping,
-        }
+            () = overdue, if wait.is_held && wait.is_busy => Event::LockTimeout,
+        };
         if wait.is_busy {
             Box::pin(self.cancel(&server.link)).await;
         }
-        Event::Io
+        event
     }
 
     fn is_alive(&self, server: &mut Pipe<Link>) -> bool {

@@ -37,7 +37,7 @@ pub(super) fn scope(sql: &str) -> Option<Scope> {
     if !mentions(sql, "accede") {
         return None;
     }
-    let mut statements = split(&sql.to_owned().into()).into_iter().rev();
+    let mut statements = split(&sql.to_owned().into(), false).into_iter().rev();
     statements.find_map(|statement| match statement.like.kind {
         Kind::SetScope(scope) => Some(scope),
         _ => None,

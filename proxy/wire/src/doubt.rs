@@ -2,7 +2,10 @@
 
 use bytes::Bytes;
 
-use crate::{ErrorResponse, message::string};
+use crate::{
+    ErrorResponse,
+    message::{parameter_values, string},
+};
 
 /// A response that depends on rows which another global transaction may still undo. The proxy must
 /// wait until no rollback can change the response before the client relies on it.
@@ -83,14 +86,7 @@ impl Search {
     /// Adds the parameters from the rest of a Bind message. Returns `None` if the message is
     /// truncated.
     pub(crate) fn bound(self, body: &[u8]) -> Option<Self> {
-        let (formats, rest) = body.split_first_chunk()?;
-        let rest = rest.get(2 * usize::from(u16::from_be_bytes(*formats))..)?;
-        let (count, mut rest) = rest.split_first_chunk()?;
-        for _ in 0..u16::from_be_bytes(*count) {
-            let (length, value) = rest.split_first_chunk()?;
-            rest = value.get(usize::try_from(i32::from_be_bytes(*length)).unwrap_or(0)..)?;
-        }
-        let values = Bytes::copy_from_slice(&body[..body.len() - rest.len()]);
+        let values = Bytes::copy_from_slice(parameter_values(body)?);
         Some(Self { values, ..self })
     }
 }

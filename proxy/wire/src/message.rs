@@ -150,6 +150,18 @@ pub fn string(body: &[u8]) -> (&[u8], &[u8]) {
     }
 }
 
+/// The formats and values of the parameters in the end of a Bind message, unless that is truncated.
+pub(crate) fn parameter_values(body: &[u8]) -> Option<&[u8]> {
+    let (formats, rest) = body.split_first_chunk()?;
+    let rest = rest.get(2 * usize::from(u16::from_be_bytes(*formats))..)?;
+    let (count, mut rest) = rest.split_first_chunk()?;
+    for _ in 0..u16::from_be_bytes(*count) {
+        let (length, value) = rest.split_first_chunk()?;
+        rest = value.get(usize::try_from(i32::from_be_bytes(*length)).unwrap_or(0)..)?;
+    }
+    Some(&body[..body.len() - rest.len()])
+}
+
 /// The columns of a DataRow in text format. NULL is read as an empty string.
 #[must_use]
 pub fn columns(body: &[u8]) -> Vec<String> {

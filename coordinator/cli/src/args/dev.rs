@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use clap::Args;
 
 use super::{
-    MySqlOptions, ProxyMode, Settings,
+    HeldReads, MySqlOptions, ProxyMode, Settings,
     proxy::{MYSQL, table_and_trigger},
     values::listen_address,
 };
@@ -38,6 +38,9 @@ pub(crate) struct Dev {
     /// How a local transaction ends inside a global one. MySQL and MariaDB have only `at`.
     #[arg(long, value_enum, default_value_t = ProxyMode::At, requires = "database")]
     pub(crate) mode: ProxyMode,
+    /// With --mode held, what a read does about rows that are undecided. [default: nowait]
+    #[arg(long, value_enum, value_name = "RULE")]
+    pub(crate) reads: Option<HeldReads>,
     /// Where services connect. Each further server gets the next port. Port 0 picks free ones.
     #[arg(long, value_name = "ADDRESS", default_value = "127.0.0.1:6543",
           value_parser = listen_address, requires = "database")]

@@ -113,6 +113,9 @@ pub(crate) struct HeldOptions {
     /// How long a session is held before its global transaction is rolled back. [default: 60s]
     #[arg(long, value_name = "DURATION", value_parser = max_hold)]
     pub(crate) max_hold: Option<Duration>,
+    /// What a read does about rows that an undecided global transaction has changed. [default: nowait]
+    #[arg(long, value_enum, value_name = "RULE")]
+    pub(crate) reads: Option<HeldReads>,
     /// The weakest isolation level of a held session. [default: read-committed]
     #[arg(long, value_enum, value_name = "LEVEL")]
     pub(crate) isolation: Option<HeldIsolation>,
@@ -127,12 +130,22 @@ pub(crate) struct HeldOptions {
     pub(crate) peer_address: Option<String>,
 }
 
+/// The values of `accede proxy --reads`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(crate) enum HeldReads {
+    /// Under an XID or 'local', it waits for the decision, up to --lock-wait.
+    Wait,
+    /// It returns the old rows at once, so a write that builds on it can lose an update.
+    Nowait,
+}
+
 /// The values of `accede proxy --isolation`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum HeldIsolation {
     /// Each local transaction runs at the level that it asks for.
     ReadCommitted,
-    /// Updating a row that has changed since the global transaction's first statement fails.
+    /// Updating a row that has changed since the global transaction's first statement fails, and
+    /// FOR UPDATE is refused. Prefer --reads wait.
     RepeatableRead,
 }
 

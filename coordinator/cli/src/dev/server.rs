@@ -18,7 +18,7 @@ use super::{
     url::DatabaseUrl,
 };
 use crate::{
-    args::{Dev, MySqlOptions, ProxyMode},
+    args::{Dev, HeldReads, MySqlOptions, ProxyMode},
     client::Target,
     failure::Failure,
 };
@@ -88,6 +88,7 @@ impl Server {
         let held = (common.given.mode == ProxyMode::Held).then(|| {
             let mut held = HeldConfig::default();
             held.commits_last = !prepares;
+            held.reads_wait = common.given.reads == Some(HeldReads::Wait);
             held
         });
         let config = Config {

@@ -75,6 +75,10 @@ pub(super) async fn check(
     };
     let ready = details.is_ready();
     let verdict = match ready {
+        true if given.mode == Some(ProxyMode::Held) => {
+            "The database is prepared for the proxy. This check cannot see the application's own \
+             statements: if they notify, as job queues do, the proxy needs --commit-last."
+        }
         true => "The database is prepared for the proxy.",
         false => "The database is not prepared for the proxy.",
     };

@@ -5,7 +5,7 @@ use super::*;
 
 fn split(text: &[u8]) -> Vec<Sql> {
     let text = Bytes::copy_from_slice(text);
-    let parts = super::split(&text).into_iter();
+    let parts = super::split(&text, true).into_iter();
     parts
         .map(|part| Arc::unwrap_or_clone(part.into_sql(&text)))
         .collect()
@@ -162,7 +162,7 @@ fn settings_locks_and_notifications_are_found_in_statements_and_bodies() {
 #[test]
 fn like_statements_of_a_script_share_their_description_but_keep_their_texts() {
     let script = b"BEGIN; DELETE FROM a; SAVEPOINT s; BEGIN; DELETE FROM b; SAVEPOINT t";
-    let parts = super::split(&Bytes::from_static(script));
+    let parts = super::split(&Bytes::from_static(script), true);
     let is_shared = [0, 1, 2].map(|at| Arc::ptr_eq(&parts[at].like, &parts[at + 3].like));
     assert_eq!(is_shared, [true, true, false]);
     assert_eq!(texts(script)[4], "DELETE FROM b");
@@ -170,7 +170,7 @@ fn like_statements_of_a_script_share_their_description_but_keep_their_texts() {
 
 #[test]
 fn any_sequence_of_tokens_gives_statements_that_are_parts_of_the_text() {
-    let words = "SELECT|now|(|)|,|;|.|:|'a'|'|$$|$1|\"|é|pg_catalog|current_time|set_config|SET|DO|BEGIN|\
+    let words = "SELECT|FROM|JOIN|WITH|LIMIT|[|]|now|(|)|,|;|.|:|'a'|'|$$|$1|\"|é|pg_catalog|current_time|set_config|SET|DO|BEGIN|\
                  ATOMIC|END|CREATE|TEMP|TABLE|ON COMMIT DROP|PREPARE|EXECUTE|DEALLOCATE|AS|--|/*|accede.xid";
     let (words, mut random): (Vec<_>, _) = (words.split('|').collect(), StdRng::seed_from_u64(1));
     for _ in 0..20_000 {

@@ -3,7 +3,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Weak,
-    time::Instant,
+    time::{Duration, Instant},
 };
 
 use super::{Isolation, Server, locks};
@@ -23,6 +23,10 @@ pub struct Options {
     pub commits_last: bool,
     /// The weakest isolation level of a held session.
     pub isolation: Isolation,
+    /// Reads wait for the undecided writers of their rows.
+    pub reads_wait: bool,
+    /// How long they do so.
+    pub lock_wait: Duration,
     /// The settings that are copied between sessions, although no statement names them.
     pub copied_settings: Vec<String>,
     /// An SQL condition that the transaction has written or locked rows.

@@ -1,6 +1,6 @@
 //! What the database's functions and constraints do, which a client's statements do not show.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 
 use super::Effects;
 
@@ -16,4 +16,21 @@ pub struct Catalog {
     pub all: Effects,
     /// Some constraint is DEFERRABLE INITIALLY IMMEDIATE.
     pub has_immediate_constraints: bool,
+    /// The functions that are declared VOLATILE.
+    pub volatile_functions: HashSet<String>,
+    /// The views that call one, at any depth.
+    pub volatile_views: Vec<String>,
+}
+
+impl Catalog {
+    /// Whether a function may have effects even in a read-only transaction.
+    pub(super) fn may_have_effects(&self, name: &str) -> bool {
+        let is_declared_wrongly = |effects: &Effects| {
+            effects.takes.or(effects.releases).is_some()
+                || effects.remote.is_some()
+                || effects.notifies
+        };
+        self.volatile_functions.contains(name)
+            || self.functions.get(name).is_some_and(is_declared_wrongly)
+    }
 }

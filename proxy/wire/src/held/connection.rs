@@ -8,6 +8,7 @@ mod losses;
 mod messages;
 mod output;
 mod place;
+mod reads;
 mod responses;
 mod state;
 mod suspend;
@@ -118,6 +119,8 @@ pub struct Connection<'a, H: Host> {
     scope: Scope,
     /// Writes without an XID are refused.
     requires_xid: bool,
+    /// False from `SET accede.reads = nowait` until the next `SET accede.xid`.
+    local_reads_wait: bool,
     /// The last XID that turned out to be committed.
     committed: Option<Xid>,
     local: Local,
@@ -160,6 +163,10 @@ struct Batch {
     error: Option<ErrorResponse>,
     /// The last row of the proxy's own statements.
     row: Vec<String>,
+    /// The result of the last probe.
+    probed: Option<String>,
+    /// The host has canceled a statement that waited too long for a lock.
+    has_lock_timeout: bool,
     /// A command tag that the client gets only if the proxy's statements behind it succeed.
     withheld: Option<BytesMut>,
 }
@@ -197,6 +204,7 @@ impl<'a, H: Host> Connection<'a, H> {
             },
             scope: Scope::Plain,
             requires_xid: false,
+            local_reads_wait: true,
             committed: None,
             local: Local::default(),
             settings: Settings::new(startup),
@@ -291,6 +299,9 @@ impl<'a, H: Host> Connection<'a, H> {
                 }
             }
             settings.values = settings.initial.clone();
+        }
+        if self.options.reads_wait {
+            self.tell(backend::PARAMETER_STATUS, b"accede.reads\0wait\0");
         }
         self.end_batch().await
     }

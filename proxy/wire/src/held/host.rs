@@ -5,7 +5,7 @@ use std::{ops::DerefMut, sync::Arc, time::Instant};
 use accede_proto::Xid;
 use bytes::Bytes;
 
-use super::{Branch, Catalog, Part, Pipe, Server};
+use super::{Branch, Catalog, Part, Pipe, Server, Undecided};
 use crate::{ErrorResponse, loss::Loss};
 
 /// The surroundings of one client's [`Connection`](super::Connection).
@@ -27,6 +27,9 @@ pub trait Host: Send {
 
     /// What is known about the database's functions and constraints.
     fn catalog(&self) -> Arc<Catalog>;
+
+    /// Who has written which tables, at any proxy, before this call and is still undecided.
+    fn undecided(&self) -> impl Future<Output = Arc<Undecided>> + Send;
 
     /// Notes the key with which the client cancels its statements.
     fn set_cancel_key(&mut self, key: &[u8]);
@@ -98,6 +101,8 @@ pub enum Event {
     Io,
     /// Another connection or the global commit is waiting for the turn.
     Wanted,
+    /// The host has canceled the statement on the held session, which waited too long for a lock.
+    LockTimeout,
     /// The global transaction rolls back. The connection gives up its turn, and the client gets
     /// this error.
     RolledBack(ErrorResponse),

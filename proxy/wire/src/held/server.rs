@@ -124,6 +124,15 @@ impl<L> Server<L> {
         );
     }
 
+    pub(super) fn major_version(&self) -> u32 {
+        let version = self.parameters.get(&b"server_version"[..]);
+        let digits = version
+            .into_iter()
+            .flatten()
+            .map_while(|byte| char::from(*byte).to_digit(10));
+        digits.take(3).fold(0, |number, digit| 10 * number + digit)
+    }
+
     /// Records the body of a ParameterStatus message.
     pub fn note_parameter(&mut self, body: &[u8]) {
         if !crate::state::is_announcement(body) {

@@ -4,7 +4,7 @@ use std::{ops::Range, sync::Arc};
 
 use bytes::Bytes;
 
-use super::{Effects, Set};
+use super::{Effects, Query, Set};
 use crate::{ErrorResponse, Scope};
 
 /// One of the statements in a client's text.
@@ -58,6 +58,8 @@ pub struct Sql {
     pub calls: Vec<String>,
     /// What the statement does with a cursor.
     pub cursor: Option<Cursor>,
+    /// What the statement reads, if reads wait for undecided writers.
+    pub query: Option<Query>,
 }
 
 impl Sql {
@@ -110,6 +112,11 @@ pub enum Kind {
     DiscardAll,
     /// `SET accede.xid`.
     SetScope(Scope),
+    /// `SET accede.reads`.
+    SetReads {
+        /// Whether reads under [`Scope::Local`] wait for undecided writers.
+        waits: bool,
+    },
     /// Asks for the connection's [`State`](crate::State).
     ShowState,
     /// A statement that is always refused, with this error.
@@ -219,4 +226,18 @@ impl Isolation {
             Self::Serializable => "SERIALIZABLE",
         }
     }
+}
+
+/// Whether a name occurs in a text as a whole word, in any case.
+pub(super) fn mentions(text: &[u8], name: &str) -> bool {
+    let is_letter = |at: usize| {
+        text.get(at)
+            .is_some_and(|byte| byte.is_ascii_alphanumeric() || *byte == b'_')
+    };
+    let is_at = |(at, word): (usize, &[u8])| {
+        word.eq_ignore_ascii_case(name.as_bytes())
+            && !is_letter(at.wrapping_sub(1))
+            && !is_letter(at + name.len())
+    };
+    text.windows(name.len().max(1)).enumerate().any(is_at)
 }

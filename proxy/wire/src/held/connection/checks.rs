@@ -5,8 +5,25 @@ use std::sync::Arc;
 use super::{Connection, Place, Step, local::Status};
 use crate::{
     ErrorResponse, Scope, codes,
-    held::{Access, Advisory, Cursor, Host, Isolation, Kind, Server, Sql},
+    held::{Access, Advisory, Cursor, Host, Isolation, Kind, Server, Sql, sql::mentions},
 };
+
+/// Fails if the transaction has written to a table that other sessions can see.
+const REFUSE_WRITES: &str = "DO $$ BEGIN
+    IF pg_catalog.pg_current_xact_id_if_assigned() IS NOT NULL THEN
+      IF EXISTS (SELECT FROM pg_catalog.pg_locks l JOIN pg_catalog.pg_class c ON c.oid = l.relation
+                 WHERE l.pid = pg_catalog.pg_backend_pid() AND l.mode = 'RowExclusiveLock'
+                   AND c.relkind IN ('r', 'p', 'f') AND c.relpersistence <> 't' AND c.oid >= 16384)
+      THEN RAISE syntax_error USING MESSAGE = 'accede proxy refused a write'; END IF;
+    END IF; END $$";
+
+/// Fails if a temporary table hides a permanent one.
+const REFUSE_HIDING: &str = "DO $$ BEGIN
+    IF EXISTS (SELECT FROM pg_catalog.pg_class t JOIN pg_catalog.pg_class c USING (relname)
+               JOIN pg_catalog.pg_namespace n ON n.oid = c.relnamespace
+               WHERE t.relnamespace = pg_catalog.pg_my_temp_schema() AND t.relkind IN ('r', 'p', 'v')
+                 AND c.relpersistence <> 't' AND n.nspname = ANY (pg_catalog.current_schemas(false)))
+    THEN RAISE syntax_error USING MESSAGE = 'accede proxy refused a temporary table'; END IF; END $$";
 
 pub(super) fn unsupported(message: &str) -> ErrorResponse {
     ErrorResponse::new(codes::FEATURE_NOT_SUPPORTED, message)
@@ -19,20 +36,6 @@ pub(super) fn unknown_setting() -> ErrorResponse {
          copy the setting between the connection and a held session; use a constant or a \
          parameter, or list the names with the proxy's --copy-setting",
     )
-}
-
-/// Whether a name occurs in a text as a whole word, in any case.
-pub(super) fn mentions(text: &[u8], name: &str) -> bool {
-    let is_letter = |at: usize| {
-        text.get(at)
-            .is_some_and(|byte| byte.is_ascii_alphanumeric() || *byte == b'_')
-    };
-    let is_at = |(at, word): (usize, &[u8])| {
-        word.eq_ignore_ascii_case(name.as_bytes())
-            && !is_letter(at.wrapping_sub(1))
-            && !is_letter(at + name.len())
-    };
-    text.windows(name.len().max(1)).enumerate().any(is_at)
 }
 
 impl<H: Host> Connection<'_, H> {
@@ -80,6 +83,23 @@ impl<H: Host> Connection<'_, H> {
                 .check_on_held(sql)
                 .and_then(|()| self.check_snapshot(sql)),
             Place::Peer(_) => Ok(()),
+        }
+    }
+
+    /// A statement that must follow the client's, and the error that replaces its own.
+    pub(super) fn check_afterwards(&self, sql: &Sql) -> Option<(&'static str, ErrorResponse)> {
+        match (self.servers.current, sql.effects.kept_tables.first()) {
+            (Place::Own, _) if matches!(sql.access, Access::Call | Access::Write) => {
+                Some((REFUSE_WRITES, self.guard()?))
+            }
+            (Place::Held(_), Some(name)) => Some((
+                REFUSE_HIDING,
+                unsupported(&format!(
+                    "the temporary table {name:?} would hide a permanent one, which its name would \
+                     mean again after the global transaction; use ON COMMIT DROP, or another name"
+                )),
+            )),
+            _ => None,
         }
     }
 
@@ -194,6 +214,7 @@ impl<H: Host> Connection<'_, H> {
         let level = branch.begun.map(|(_, level)| level).unwrap_or_default();
         let is_safe = match sql.effects.takes {
             _ if level == Isolation::ReadCommitted => true,
+            _ if sql.effects.locks_rows && wanted == Isolation::ReadCommitted => false,
             // The next local transaction gets a new snapshot.
             Some(Advisory::LockSession) if is_alone => {
                 !branch.has_work && branch.held_cursors.is_empty()
@@ -208,7 +229,7 @@ impl<H: Host> Connection<'_, H> {
         Err(unsupported(&format!(
             "the global transaction runs at {} in this database, so the statements after this lock \
              would not see what its last holder has committed; take a session-level advisory lock \
-             before the first write, or use READ COMMITTED throughout",
+             before the first write, or use READ COMMITTED throughout, without the proxy's --isolation",
             level.name()
         ))
         .into())

@@ -26,6 +26,12 @@ impl<H: Host> Connection<'_, H> {
         match &sql.kind {
             Kind::Invalid(error) => return Err(error.clone().into()),
             Kind::SetScope(scope) => return self.set_scope(*scope).await,
+            Kind::SetReads { waits } => {
+                self.settle().await?;
+                self.local_reads_wait = *waits;
+                self.complete(sql, "SET");
+                return Ok(());
+            }
             Kind::ShowState => return Box::pin(self.show_state()).await,
             _ if self.is_plain() => self.enter(false).await?,
             _ => self.settle().await?,
@@ -104,6 +110,7 @@ impl<H: Host> Connection<'_, H> {
     async fn set_scope(&mut self, scope: Scope) -> Step {
         self.settle().await?;
         self.scope = scope;
+        self.local_reads_wait = true;
         let is_needed = |xid| {
             Some(xid) == scope.xid()
                 || self.servers.current == Place::Peer(xid)

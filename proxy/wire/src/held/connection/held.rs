@@ -27,7 +27,9 @@ const SAVEPOINT: &str = "SAVEPOINT \"accede local transaction\"";
 const RELEASE: &str = "RELEASE \"accede local transaction\"";
 const ROLL_BACK: &str = "ROLLBACK TO \"accede local transaction\"";
 
+/// The settings with which the server would end a held session before its deadline.
 const IDLE_TIMEOUT: &str = "idle_in_transaction_session_timeout";
+const TRANSACTION_TIMEOUT: &str = "transaction_timeout";
 
 /// How long after its deadline the server ends an idle held session. The proxy normally does so
 /// first, with a better message.
@@ -74,7 +76,7 @@ impl<H: Host> Connection<'_, H> {
             };
             self.send_command(&modes.begin(), Effect::None);
             self.send_own(mark);
-            self.send_idle_timeout();
+            self.send_timeouts();
         }
         self.send_command(SAVEPOINT, Effect::None);
         if begins || is_other_client {
@@ -127,8 +129,9 @@ impl<H: Host> Connection<'_, H> {
             );
             self.send_statement(sql.as_bytes(), recurs, Owner::Proxy, Effect::None);
         }
-        if !is_clean || self.settings.values.contains_key(IDLE_TIMEOUT) {
-            self.send_idle_timeout();
+        let is_set = |name| self.settings.values.contains_key(name);
+        if !is_clean || is_set(IDLE_TIMEOUT) || is_set(TRANSACTION_TIMEOUT) {
+            self.send_timeouts();
         }
     }
 
@@ -145,10 +148,13 @@ impl<H: Host> Connection<'_, H> {
     }
 
     /// Makes the server end the session at its deadline, if the proxy hangs or its machine is gone.
-    fn send_idle_timeout(&mut self) {
+    fn send_timeouts(&mut self) {
         let now = self.host.now();
         if let Some(branch) = self.servers.branch() {
             let left = branch.deadline.saturating_duration_since(now) + SERVER_GRACE;
+            if branch.server.major_version() >= 17 {
+                self.send_command(&format!("SET {TRANSACTION_TIMEOUT} = 0"), Effect::None);
+            }
             self.send_own(format!("SET {IDLE_TIMEOUT} = {}", left.as_millis()));
         }
     }
@@ -265,8 +271,15 @@ impl<H: Host> Connection<'_, H> {
             };
             self.send_command(&format!("SELECT {condition}"), Effect::Work);
         }
-        if self.local.has_changed_settings {
-            self.send_idle_timeout();
+        let is_set_by_function = |name| {
+            catalog.all.session_settings.contains(name) || catalog.all.local_settings.contains(name)
+        };
+        if self.local.has_changed_settings
+            || [IDLE_TIMEOUT, TRANSACTION_TIMEOUT]
+                .into_iter()
+                .any(is_set_by_function)
+        {
+            self.send_timeouts();
         }
         self.send_command(RELEASE, Effect::None);
         self.sync().await

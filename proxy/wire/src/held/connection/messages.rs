@@ -154,6 +154,12 @@ impl<H: Host> Connection<'_, H> {
         Ok(())
     }
 
+    /// Opens a transaction block for the rest of the batch, on the client's own session.
+    pub(super) fn wrap(&mut self) {
+        self.send_own("BEGIN");
+        self.local.is_wrapped = true;
+    }
+
     /// Ends the block that the proxy has opened for a batch. After an error, COMMIT rolls back.
     async fn end_wrapped(&mut self) -> Step {
         if self.local.is_wrapped {
@@ -216,17 +222,18 @@ impl<H: Host> Connection<'_, H> {
         let is_guarded =
             self.guard().is_some() && matches!(sql.access, Access::Call | Access::Write);
         !is_guarded
+            && self.waiting_query(sql).is_none()
             && !sql.kind.names_statement()
             && !matches!(
                 sql.kind,
-                Kind::SetScope(_) | Kind::ShowState | Kind::Invalid(_)
+                Kind::SetScope(_) | Kind::SetReads { .. } | Kind::ShowState | Kind::Invalid(_)
             )
     }
 
     /// Runs one statement of a Query in the extended protocol. There the server accepts only one
     /// statement, so no COMMIT can hide in it, however the server reads the text.
     async fn run_as_query(&mut self, sql: &Arc<Sql>, is_last: bool) -> Step {
-        let run = self.before_bind(sql, NO_PARAMETERS, true).await?;
+        let run = self.before_bind(sql, (NONE, NO_PARAMETERS), true).await?;
         self.send_parse(
             (b"", Parsed::Unknown),
             (&sql.text, NONE),
@@ -298,15 +305,17 @@ impl<H: Host> Connection<'_, H> {
             self.portals.insert(portal.into(), Portal::Control(sql));
             return Ok(());
         }
+        let prepared = self.statements.get(significant(name)).cloned();
+        let types = prepared
+            .as_ref()
+            .and_then(|prepared| prepared.types.as_deref());
         let run = self
-            .before_bind(&sql, parameters, portal.is_empty())
+            .before_bind(&sql, (types.unwrap_or(NONE), parameters), portal.is_empty())
             .await?;
         self.ensure_prepared(name);
         self.send(BIND, &[body], Owner::Client, Effect::None);
-        self.portals.insert(
-            portal.into(),
-            Portal::Work(run, self.statements.get(significant(name)).cloned()),
-        );
+        self.portals
+            .insert(portal.into(), Portal::Work(run, prepared));
         Ok(())
     }
 

@@ -58,6 +58,8 @@ pub(super) enum Owner {
     Proxy,
     /// The proxy. If the statement raises an error of its own making, the client gets this one.
     Refusal(ErrorResponse),
+    /// The proxy. An error reaches the client only if its own statement would have met it too.
+    Probe,
     /// Nobody. A Sync follows, so that an error affects nothing else.
     Nobody,
     /// No message was sent. The client gets these bytes after the responses ahead of them.

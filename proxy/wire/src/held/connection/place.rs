@@ -15,6 +15,10 @@ use crate::{
     message::frontend::SYNC,
 };
 
+/// Unlike SET TRANSACTION, this gives no warning outside a transaction block.
+pub(super) const READ_ONLY: &str =
+    "SELECT pg_catalog.set_config('transaction_read_only', 'on', true)";
+
 impl<H: Host> Connection<'_, H> {
     /// Whether the client has no XID, and its local transaction is one of its own session.
     pub(super) fn is_plain(&self) -> bool {
@@ -107,7 +111,7 @@ impl<H: Host> Connection<'_, H> {
         self.catch_up().await?;
         self.batch.is_aside = true;
         // A view can call a function that writes.
-        self.send_own("SELECT pg_catalog.set_config('transaction_read_only', 'on', true)");
+        self.send_own(READ_ONLY);
         Ok(())
     }
 

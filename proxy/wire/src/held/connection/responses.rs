@@ -6,7 +6,6 @@ use bytes::{Buf as _, BytesMut};
 
 use super::{
     Connection, Place, Step, Stop,
-    checks::mentions,
     local::{Local, Status},
     output::{Effect, Owner, Sent},
 };
@@ -17,12 +16,20 @@ use crate::{
         locks::SessionLocks,
         server::{Parsed, Prepared},
         settings::{self, Change},
+        sql::mentions,
     },
     limits,
     message::{self, Header, backend::*, frontend},
     queue::{completes, ends_with_ready},
     state,
 };
+
+/// The errors with which the server interrupts a statement.
+const ENDS_OF_WAITS: [&str; 3] = [
+    codes::QUERY_CANCELED,
+    codes::LOCK_NOT_AVAILABLE,
+    codes::DEADLOCK_DETECTED,
+];
 
 impl<H: Host> Connection<'_, H> {
     /// Does I/O until something happens. Returns whether the turn is wanted. `awaits_client` means
@@ -52,6 +59,10 @@ impl<H: Host> Connection<'_, H> {
         match self.host.exchange(&mut self.client, server, wait).await {
             Event::Io => Ok(false),
             Event::Wanted => Ok(true),
+            Event::LockTimeout => {
+                self.batch.has_lock_timeout = true;
+                Ok(false)
+            }
             Event::RolledBack(error) => {
                 self.lose(&error, false);
                 Ok(false)
@@ -224,6 +235,8 @@ impl<H: Host> Connection<'_, H> {
             (_, PARAMETER_STATUS) => self.servers.current().note_parameter(&body),
             (Owner::Nobody, READY_FOR_QUERY) => {}
             (_, READY_FOR_QUERY) => self.handle_ready(&body),
+            (Owner::Probe, NOTICE_RESPONSE) => {}
+            (Owner::Probe, DATA_ROW) => self.batch.probed = message::columns(&body).pop(),
             (Owner::ClientLater, COMMAND_COMPLETE) => {
                 self.release_withheld();
                 self.handle_result(tag, &body);
@@ -404,6 +417,12 @@ impl<H: Host> Connection<'_, H> {
         let is_query = failed.is_some_and(|sent| ends_with_ready(sent.tag));
         match failed.map(|sent| sent.owner.clone()) {
             Some(Owner::Nobody) => {}
+            Some(Owner::Probe) if !ENDS_OF_WAITS.contains(&error.code()) => {}
+            _ if self.batch.has_lock_timeout && error.code() == codes::QUERY_CANCELED => {
+                let message = "the statement has waited for a lock for all of the proxy's \
+                               --lock-wait, which lock_timeout can only shorten; see `accede tx why`";
+                self.report(&ErrorResponse::new(codes::LOCK_NOT_AVAILABLE, message));
+            }
             Some(Owner::Refusal(own)) if error.code() == codes::SYNTAX_ERROR => self.report(&own),
             _ => self.report(&error),
         }

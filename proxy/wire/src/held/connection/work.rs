@@ -7,6 +7,7 @@ use super::{
     checks::{unknown_setting, unsupported},
     local::Status,
     output::{Effect, Owner},
+    reads::Read,
 };
 use crate::{
     held::{
@@ -15,16 +16,6 @@ use crate::{
     },
     message::frontend::EXECUTE,
 };
-
-/// Fails if the transaction has written to a table that other sessions can see. The error is one
-/// that [`Owner::Refusal`] replaces.
-const REFUSE_WRITES: &str = "DO $$ BEGIN
-    IF pg_catalog.pg_current_xact_id_if_assigned() IS NOT NULL THEN
-      IF EXISTS (SELECT FROM pg_catalog.pg_locks l JOIN pg_catalog.pg_class c ON c.oid = l.relation
-                 WHERE l.pid = pg_catalog.pg_backend_pid() AND l.mode = 'RowExclusiveLock'
-                   AND c.relkind IN ('r', 'p', 'f') AND c.relpersistence <> 't' AND c.oid >= 16384)
-      THEN RAISE syntax_error USING MESSAGE = 'accede proxy refused a write'; END IF;
-    END IF; END $$";
 
 /// A statement with its parameters.
 #[derive(Clone, Debug, Default)]
@@ -37,12 +28,12 @@ pub(super) struct Run {
 }
 
 impl<H: Host> Connection<'_, H> {
-    /// Goes to the server for a statement, and sends what must precede it. `parameters` is the end
-    /// of its Bind message.
+    /// Goes to the server for a statement, and sends what must precede it. `types` and
+    /// `parameters` are the ends of its Parse and Bind messages.
     pub(super) async fn before_bind(
         &mut self,
         sql: &Arc<Sql>,
-        parameters: &[u8],
+        (types, parameters): (&[u8], &[u8]),
         is_unnamed: bool,
     ) -> Step<Run> {
         if sql.kind.names_statement() {
@@ -63,7 +54,17 @@ impl<H: Host> Connection<'_, H> {
         if let Some(refusal) = inner.refusal.as_ref().filter(|_| self.scope.is_guarded()) {
             return Err(refusal.clone().into());
         }
-        self.enter(is_unnamed && sql.access == Access::Read).await?;
+        let only_reads = is_unnamed && sql.access == Access::Read;
+        if let Some(query) = self.waiting_query(sql) {
+            let read = Read {
+                sql,
+                types,
+                parameters,
+                only_reads,
+            };
+            Box::pin(self.await_writers(query, read)).await?;
+        }
+        self.enter(only_reads).await?;
         let run = self.admit(self.with_calls(&inner), parameters)?;
         if let Kind::Prepare(name, _) | Kind::Execute(name) | Kind::Deallocate(Some(name)) =
             &sql.kind
@@ -77,8 +78,7 @@ impl<H: Host> Connection<'_, H> {
             && self.guard().is_some()
             && !self.local.is_wrapped
         {
-            self.send_own("BEGIN");
-            self.local.is_wrapped = true;
+            self.wrap();
         }
         Ok(run)
     }
@@ -176,13 +176,11 @@ impl<H: Host> Connection<'_, H> {
     /// Sends an Execute message with this body, and the proxy's statements around it.
     pub(super) async fn run_portal(&mut self, run: &Run, body: &[u8], withholds: bool) -> Step {
         let (sql, is_held) = (&run.sql, self.servers.branch().is_some());
-        let may_write = self.servers.current == Place::Own
-            && matches!(sql.access, Access::Call | Access::Write);
-        let guard = may_write.then(|| self.guard()).flatten();
+        let check = self.check_afterwards(sql);
         if is_held && run.unlocks {
             self.send_command(&locks::take_again(self.options, "xact_lock"), Effect::None);
         }
-        let owner = if withholds || guard.is_some() {
+        let owner = if withholds || check.is_some() {
             Owner::ClientLater
         } else {
             Owner::Client
@@ -197,13 +195,8 @@ impl<H: Host> Connection<'_, H> {
         if sql.kind == Kind::Copy || sql.kind.names_statement() {
             self.settle().await?;
         }
-        if let Some(error) = guard {
-            self.send_statement(
-                REFUSE_WRITES.as_bytes(),
-                false,
-                Owner::Refusal(error),
-                Effect::None,
-            );
+        if let Some((check, error)) = check {
+            self.send_statement(check.as_bytes(), false, Owner::Refusal(error), Effect::None);
         }
         if is_held && run.unlocks {
             // A rollback of this local transaction would release the transaction-level locks.

@@ -72,7 +72,12 @@ async fn connections_of_one_xid_take_turns() -> Result<()> {
 
 #[tokio::test]
 async fn wait_for_a_turn_or_a_lock_ends_at_the_limit() -> Result<()> {
-    check("timeouts.txt", &["--lock-wait", "1s"]).await
+    check("timeouts.txt", &["--lock-wait", "1s", "--reads", "wait"]).await
+}
+
+#[tokio::test]
+async fn read_waits_for_the_undecided_writers_of_its_rows() -> Result<()> {
+    check("reads.txt", &["--reads", "wait"]).await
 }
 
 #[tokio::test]

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `a: SQL` | The client `a` runs it. In the extended protocol, `; ` separates a pipeline's statements |
 //! | `a sends: SQL`, `a waits`, `a reads` | The same in parts, with a check that no answer arrives |
+//! | `a would wait: SQL` | Checks that it waits for a lock, and cancels it |
 //! | `a prepares NAME: SQL`, `a executes NAME: VALUES` | Named statements of the protocol |
 //! | `a connects: OPTIONS`, `a cancels`, `a disconnects`, `a is notified` | |
 //! | `a was told: WORDS` | The last error's message or hint contains them |
@@ -14,7 +15,8 @@
 //! | `restart proxy` | With SIGKILL |
 //!
 //! Clients connect at their first step, and their names say how. `a`, `b` and `c` run under the
-//! XID `$X`, `y` under `$Y`, and `plain` under none. `stranger` has another role, and runs under
+//! XID `$X`, `y` under `$Y`, `local` under that value, and `plain` under none.
+//! `stranger` has another role, and runs under
 //! `$X`. `direct` and the superuser `admin` bypass the proxy. The suffix `@replica` selects a second
 //! proxy, and `@remote` a proxy of another database.
 //!
@@ -183,6 +185,16 @@ impl<'a> Stage<'a> {
                 return client.answer_up_to(&[backend::NOTIFICATION_RESPONSE]).await;
             }
             ["sends"] => self.protocol.queue(client, &text).send().await?,
+            ["would", "wait"] => {
+                self.protocol.queue(client, &text).send().await?;
+                tokio::select! {
+                    answer = client.answer() => bail!("it got {}: {}", answer?, client.error),
+                    waits = self.service.f.session("wait_event_type = 'Lock'") => waits?,
+                }
+                client.cancel().await?;
+                let answer = client.answer().await?;
+                ensure!(answer.contains("error 57014"), "{answer}: {}", client.error);
+            }
             ["cancels"] => client.cancel().await?,
             ["waits"] if client.is_silent_for(SILENCE).await => {}
             ["waits"] => bail!("it got {}: {}", client.answer().await?, client.error),
@@ -237,13 +249,15 @@ impl<'a> Stage<'a> {
             "a" | "b" | "c" => (through(ROLE).await?, Some("X")),
             "y" => (through(ROLE).await?, Some("Y")),
             "stranger" => (through("held_stranger").await?, Some("X")),
-            "plain" => (through(ROLE).await?, None),
+            "plain" | "local" => (through(ROLE).await?, None),
             "direct" => (database.client_as(ROLE, options).await?, None),
             "admin" => (database.client_as("postgres", options).await?, None),
             _ => bail!("there is no such client"),
         };
         if let Some(xid) = xid {
             client.set(self.xid(xid).await?).await?;
+        } else if who == "local" {
+            client.ok(&["SET accede.xid = 'local'"]).await?;
         }
         self.clients.insert(name.to_owned(), client);
         Ok(())

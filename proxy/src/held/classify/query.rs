@@ -1,0 +1,113 @@
+//! Finds the SELECTs of a query, and the tables that each one reads.
+//!
+//! A mistake here costs a wait, but cannot fail the query: the server then rejects only its probe.
+
+use std::ops::Range;
+
+use accede_proxy_wire::held::{Query, Select};
+use accede_rm_agent::proxied::{Token, Tokens};
+
+use super::span_of;
+
+/// How many SELECTs of one query are probed.
+const MAX_SELECTS: usize = 32;
+
+/// The words that can follow a table in FROM, instead of an alias.
+const AFTER_TABLE: &str = "join inner left right full cross natural on using tablesample";
+
+/// Reads a statement that neither writes nor locks. `text` is its own.
+pub(super) fn read(tokens: Tokens<'_>, text: &str) -> Option<Query> {
+    let tokens = match tokens.is(0, "declare") {
+        true => tokens.from(tokens.find("for")? + 1),
+        false => tokens,
+    };
+    if !tokens.is(0, "select with") && !tokens.is_symbol(0, "(") {
+        return None;
+    }
+    let main = keyword(tokens, "select").filter(|_| tokens.is(0, "with"));
+    let starts = (0..tokens.0.len()).filter(|index| is_keyword(tokens, *index, "select"));
+    let read_one = |start: usize| {
+        let with = main.filter(|main| *main <= start);
+        let with = with.map_or(0..0, |main| span_of(&tokens.0[..main], text));
+        select(tokens.from(start), with, text)
+    };
+    let selects: Vec<_> = starts.take(MAX_SELECTS).filter_map(read_one).collect();
+    (!selects.is_empty()).then(|| Query {
+        span: span_of(tokens.0, text),
+        selects,
+    })
+}
+
+fn is_keyword(tokens: Tokens<'_>, index: usize, words: &str) -> bool {
+    let previous = tokens.before(index, 1);
+    // Any word can name a column, and IS DISTINCT FROM is an operator.
+    tokens.is(index, words)
+        && previous != Token::Other(".")
+        && !previous.is("as")
+        && !(previous.is("distinct") && tokens.is(index, "from"))
+}
+
+/// The index of the first of these keywords that is not in parentheses.
+fn keyword(tokens: Tokens<'_>, words: &str) -> Option<usize> {
+    tokens
+        .outermost()
+        .find(|index| is_keyword(tokens, *index, words))
+}
+
+/// Splits the tokens before the first of these keywords.
+fn split_at<'a>(tokens: Tokens<'a>, words: &str) -> (Tokens<'a>, Tokens<'a>) {
+    let (before, rest) = tokens
+        .0
+        .split_at(keyword(tokens, words).unwrap_or(tokens.0.len()));
+    (Tokens(before), Tokens(rest))
+}
+
+/// Reads the SELECT with which `tokens` begin.
+fn select(tokens: Tokens<'_>, with: Range<usize>, text: &str) -> Option<Select> {
+    let enclosed = Tokens(&tokens.0[..=tokens.outermost().last()?]);
+    let (own, _) = split_at(enclosed, "union intersect except");
+    let (columns, clauses) = split_at(own, "from");
+    let (source, rest) = split_at(clauses, "group having window order limit offset fetch");
+    let tables = tables(split_at(source, "where").0, text);
+    let is_limited = keyword(rest, "limit fetch").is_some()
+        && !rest.is(0, "group having")
+        && !columns.is(1, "distinct");
+    (!tables.is_empty()).then(|| Select {
+        with,
+        columns: span_of(columns.0, text),
+        source: span_of(source.0, text),
+        limit: is_limited.then(|| span_of(rest.0, text)),
+        tables,
+    })
+}
+
+/// Reads a FROM clause.
+fn tables(clause: Tokens<'_>, text: &str) -> Vec<(String, Range<usize>)> {
+    let (mut found, mut index, mut expects_table) = (Vec::new(), 1, true);
+    while index < clause.0.len() {
+        let rest = clause.from(index);
+        index += 1;
+        // Parentheses may group joins. Any others are skipped whole.
+        let groups = rest.is_symbol(0, "(") && !rest.is(1, "select with values");
+        if expects_table && (groups || rest.is(0, "only lateral")) {
+            continue;
+        } else if rest.is_symbol(0, "(") || rest.is_symbol(0, "[") {
+            index += rest.outermost().nth(1).unwrap_or(rest.0.len());
+        } else if expects_table {
+            found.extend(table(rest, text));
+        }
+        expects_table = rest.is_symbol(0, ",") || rest.is(0, "join");
+    }
+    found
+}
+
+fn table(mut name: Tokens<'_>, text: &str) -> Option<(String, Range<usize>)> {
+    while name.is_symbol(1, ".") {
+        name = name.from(2);
+    }
+    let table = name.name(0).filter(|_| !name.is_symbol(1, "("))?;
+    let alias = name.from(1).skip("as");
+    let has_alias = alias.name(0).is_some() && !alias.is(0, AFTER_TABLE);
+    let qualifier = if has_alias { alias } else { name };
+    Some((table, span_of(&qualifier.0[..1], text)))
+}

@@ -1,0 +1,181 @@
+//! Makes a read wait for the undecided writers of its rows, with the SQL of [`probe`].
+
+use super::{
+    Connection, Place, Step,
+    local::{Local, Status},
+    output::{ALL_ROWS, Effect, NAME, Owner},
+    place::READ_ONLY,
+};
+use crate::{
+    Scope,
+    doubt::NONE,
+    held::{Access, Host, Isolation, Modes, Query, Sql, Undecided, probe, server::Parsed},
+    message::{self, frontend::*},
+};
+
+/// A client's statement that is about to be bound.
+#[derive(Clone, Copy)]
+pub(super) struct Read<'a> {
+    pub(super) sql: &'a Sql,
+    /// The end of its Parse message.
+    pub(super) types: &'a [u8],
+    /// The end of its Bind message.
+    pub(super) parameters: &'a [u8],
+    /// It could run beside the held session.
+    pub(super) only_reads: bool,
+}
+
+impl<H: Host> Connection<'_, H> {
+    /// The statement's query, if it may have to wait.
+    pub(super) fn waiting_query<'s>(&self, sql: &'s Sql) -> Option<&'s Query> {
+        let may_write = match self.scope {
+            Scope::Global(xid) => self.committed != Some(xid),
+            Scope::Local => self.local_reads_wait,
+            Scope::Plain | Scope::Closed => false,
+        };
+        sql.query.as_ref().filter(|_| may_write)
+    }
+
+    /// Returns once the transactions that had written the read's rows before it have ended.
+    pub(super) async fn await_writers(&mut self, query: &Query, read: Read<'_>) -> Step {
+        self.enter(read.only_reads).await?;
+        if matches!(self.servers.current, Place::Peer(_)) {
+            return Ok(());
+        }
+        let deadline = self.host.now() + self.options.lock_wait;
+        let mut undecided = self.host.undecided().await;
+        let mut writers = query.writers(&undecided);
+        writers.retain(|xid| Some(*xid) != self.scope.xid());
+        while !writers.is_empty() {
+            self.settle().await?;
+            // An old snapshot would not show the new row, but it makes a write to that row fail.
+            let level = self.servers.branch().and_then(|branch| branch.begun);
+            let level = level.map_or(self.isolation(), |(_, level)| level);
+            if level > Isolation::ReadCommitted || self.local.status == Status::Failed {
+                break;
+            }
+            self.enter(read.only_reads).await?;
+            let rows = self.locked_rows(query, read, &undecided).await?;
+            if rows.is_empty() {
+                break;
+            }
+            let left = deadline.saturating_duration_since(self.host.now());
+            self.wait(&probe::wait(&rows, &writers, left, self.options))
+                .await?;
+            // After a writer has ended, the read may find other rows. Newer writers are left out,
+            // or a busy row could never be read.
+            undecided = self.host.undecided().await;
+            let remaining = &writers & &query.writers(&undecided);
+            if remaining == writers {
+                break;
+            }
+            writers = remaining;
+        }
+        if self.batch.is_aside {
+            self.send_own(READ_ONLY);
+        }
+        Ok(())
+    }
+
+    async fn locked_rows(
+        &mut self,
+        query: &Query,
+        read: Read<'_>,
+        undecided: &Undecided,
+    ) -> Step<String> {
+        let (catalog, mut rows) = (self.host.catalog(), Vec::new());
+        for select in &query.selects {
+            for probe in query.probes(select, read.sql, undecided, &catalog) {
+                if let Some(found) = self.run_probe(&probe, read).await? {
+                    rows.extend((!found.is_empty()).then_some(found));
+                    break;
+                }
+            }
+        }
+        Ok(rows.join(" "))
+    }
+
+    /// Runs a probe so that it can change nothing. Returns `None` if the server rejects it.
+    async fn run_probe(&mut self, probe: &[u8], read: Read<'_>) -> Step<Option<String>> {
+        let local = &self.local;
+        let is_outside_block =
+            self.servers.current == Place::Own && local.status == Status::Idle && !local.is_wrapped;
+        let has_run =
+            local.access > Access::None || local.has_changed_settings || !self.portals.is_empty();
+        // Outside a block, the Sync would commit the batch's earlier statements.
+        let needs_savepoint = !self.batch.is_aside && (has_run || !is_outside_block);
+        if needs_savepoint {
+            if is_outside_block {
+                self.wrap();
+            }
+            self.send_command("SAVEPOINT \"accede probe\"", Effect::None);
+        }
+        self.batch.probed = None;
+        self.send_command(READ_ONLY, Effect::None);
+        self.send_parse(
+            (NAME, Parsed::Unknown),
+            (probe, read.types),
+            Owner::Probe,
+            Effect::None,
+        );
+        let values = message::parameter_values(read.parameters).unwrap_or_default();
+        self.send(CLOSE, &[b"P", NAME, b"\0"], Owner::Probe, Effect::None);
+        self.send(
+            BIND,
+            &[NAME, b"\0", NAME, b"\0", values, NONE],
+            Owner::Probe,
+            Effect::None,
+        );
+        self.send(
+            EXECUTE,
+            &[NAME, b"\0", ALL_ROWS],
+            Owner::Probe,
+            Effect::None,
+        );
+        self.send(SYNC, &[], Owner::Nobody, Effect::None);
+        self.settle().await?;
+        if needs_savepoint {
+            self.send_command("ROLLBACK TO \"accede probe\"", Effect::None);
+            self.send_command("RELEASE \"accede probe\"", Effect::None);
+        }
+        Ok(self.batch.probed.take())
+    }
+
+    /// Runs the statement that waits, outside the local transaction if that has only read. A
+    /// read-only one could not lock, and another would from then on look as if it had written.
+    async fn wait(&mut self, statement: &str) -> Step {
+        let local = &self.local;
+        let is_read_only = local.modes.or(self.settings.default_modes()).is_read_only == Some(true);
+        let is_simple = local.access <= Access::Read && !local.has_changed_settings;
+        let steps_out =
+            local.status == Status::Open && !self.batch.is_aside && (is_read_only || is_simple);
+        if !steps_out || !self.suspend().await? {
+            self.send_own(statement);
+            return self.settle().await;
+        }
+        let interlude = Local {
+            modes: Modes {
+                isolation: Some(Isolation::ReadCommitted),
+                is_read_only: Some(false),
+            },
+            // Row-level security may depend on them.
+            local_settings: self.local.local_settings.clone(),
+            ..Local::default()
+        };
+        let suspended = std::mem::replace(&mut self.local, interlude);
+        let mut waited = self.enter(false).await;
+        if waited.is_ok() {
+            self.send_own(statement);
+            waited = self.sync().await;
+        }
+        let left = self.roll_back_on_held().await;
+        self.local = Local {
+            lost: self.local.lost.take(),
+            ..suspended
+        };
+        if waited.is_err() {
+            self.local.fail();
+        }
+        left.and(waited)
+    }
+}

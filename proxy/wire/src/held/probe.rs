@@ -1,0 +1,166 @@
+//! The SQL with which a read waits for the undecided writers of its rows.
+//!
+//! 1. [`undecided_query`] finds the tables that held or prepared branches have written. Most reads
+//!    end here.
+//! 2. A *probe* repeats the read's search, and returns the rows that anybody has ever locked.
+//! 3. [`wait`] waits for those of them that such a branch has locked now.
+
+use std::{
+    collections::{BTreeSet, HashMap},
+    ops::Range,
+    time::Duration,
+};
+
+use accede_proto::Xid;
+
+use super::{Catalog, Options, Sql, settings::literal, sql::mentions};
+
+/// The undecided global transactions that have written each table, by the table's name.
+pub type Undecided = HashMap<String, BTreeSet<Xid>>;
+
+/// A query that neither writes nor locks. All ranges are offsets in its statement's text.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Query {
+    /// The whole query.
+    pub span: Range<usize>,
+    /// The SELECTs in it that read tables, at any depth.
+    pub selects: Vec<Select>,
+}
+
+/// One SELECT of a [`Query`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Select {
+    /// The query's WITH clause, if the SELECT follows that.
+    pub with: Range<usize>,
+    /// From the word SELECT to the last result column.
+    pub columns: Range<usize>,
+    /// The FROM and WHERE clauses.
+    pub source: Range<usize>,
+    /// The remaining clauses, if they limit the number of rows.
+    pub limit: Option<Range<usize>>,
+    /// The name of each table in FROM, and the word by which its columns are qualified.
+    pub tables: Vec<(String, Range<usize>)>,
+}
+
+impl Query {
+    /// The writers of the query's tables.
+    pub(super) fn writers(&self, undecided: &Undecided) -> BTreeSet<Xid> {
+        let tables = self.selects.iter().flat_map(|select| &select.tables);
+        tables
+            .filter_map(|(name, _)| undecided.get(name))
+            .flatten()
+            .copied()
+            .collect()
+    }
+
+    /// The probes for one SELECT, the most exact first. The server may reject any of them, such as
+    /// one with an aggregate, or with a column of an enclosing SELECT.
+    pub(super) fn probes(
+        &self,
+        select: &Select,
+        sql: &Sql,
+        undecided: &Undecided,
+        catalog: &Catalog,
+    ) -> Vec<Vec<u8>> {
+        let text = |span: &Range<usize>| &sql.text[span.clone()];
+        let written = select
+            .tables
+            .iter()
+            .filter(|(name, _)| undecided.contains_key(name));
+        let rows: Vec<_> = written.map(|(_, alias)| locked_row(text(alias))).collect();
+        if rows.is_empty() {
+            return Vec::new();
+        }
+        let column = [b" ARRAY[", &rows.join(&b',')[..], b"] AS accede_rows "].concat();
+        let (with, source) = (text(&select.with), text(&select.source));
+        // ORDER BY may refer to the result columns.
+        let limited = select.limit.as_ref().map(|limit| {
+            [
+                with,
+                b" ",
+                text(&select.columns),
+                b",",
+                &column,
+                source,
+                b" ",
+                text(limit),
+            ]
+            .concat()
+        });
+        let whole = [with, b" SELECT", &column, source].concat();
+        let is_repeatable = |search: &Vec<u8>| {
+            let functions = sql
+                .calls
+                .iter()
+                .filter(|name| catalog.may_have_effects(name));
+            !functions
+                .chain(&catalog.volatile_views)
+                .any(|name| mentions(search, name))
+        };
+        // The server never runs an unused WITH query, but takes the parameters' types from it.
+        let probe = |search: Vec<u8>| {
+            [
+                b"WITH accede_read AS (",
+                text(&self.span),
+                b") SELECT pg_catalog.string_agg(DISTINCT accede_row, ' ') FROM (",
+                &search,
+                b") found, pg_catalog.unnest(accede_rows) accede_row",
+            ]
+            .concat()
+        };
+        limited
+            .into_iter()
+            .chain([whole])
+            .filter(is_repeatable)
+            .map(probe)
+            .collect()
+    }
+}
+
+/// An expression for a row's table and place, such as `16384/(0,1)`, unless it is certainly free.
+fn locked_row(table: &[u8]) -> Vec<u8> {
+    let template = "CASE WHEN @.xmax <> '0' AND @.xmax <> @.xmin THEN @.tableoid::text || '/' || @.ctid::text END";
+    let parts: Vec<_> = template.split('@').map(str::as_bytes).collect();
+    parts.join(table)
+}
+
+/// A subquery for the locks of writers, each with the XID by which its transaction is marked.
+fn locks(options: &Options) -> String {
+    let is_mark = options.is_mark;
+    format!(
+        "(SELECT relation, transactionid, string_agg(lpad(to_hex(objid::int8), 8, '0'), '') \
+            FILTER (WHERE {is_mark}) OVER (PARTITION BY virtualtransaction ORDER BY classid \
+              ROWS BETWEEN UNBOUNDED PRECEDING AND UNBOUNDED FOLLOWING) AS xid \
+          FROM pg_catalog.pg_locks WHERE granted AND (locktype = 'transactionid' \
+            OR (mode = 'RowExclusiveLock' OR {is_mark}) \
+              AND database = (SELECT oid FROM pg_catalog.pg_database WHERE datname = current_database()))) locks"
+    )
+}
+
+/// The query for the pairs in [`Undecided`]. A partition's writers count for its parents too.
+#[must_use]
+pub fn undecided_query(options: &Options) -> String {
+    format!(
+        "WITH RECURSIVE written AS (SELECT relation, xid FROM {} WHERE relation IS NOT NULL AND xid IS NOT NULL \
+           UNION SELECT inhparent, xid FROM written JOIN pg_catalog.pg_inherits ON inhrelid = relation) \
+         SELECT (SELECT relname FROM pg_catalog.pg_class WHERE oid = relation AND relkind IN ('r', 'p')), xid FROM written",
+        locks(options)
+    )
+}
+
+/// The statement that waits until none of `writers` locks one of the `rows` that probes have found.
+pub(super) fn wait(
+    rows: &str,
+    writers: &BTreeSet<Xid>,
+    limit: Duration,
+    options: &Options,
+) -> String {
+    let writers: Vec<_> = writers.iter().map(Xid::to_string).collect();
+    format!(
+        include_str!("probe/wait.sql"),
+        rows = literal(rows.as_bytes()),
+        writers = writers.join(","),
+        limit_ms = limit.as_millis(),
+        locks = locks(options),
+    )
+}

@@ -1,0 +1,52 @@
+-- Each block that locks rows ends by raising AC001, which releases them.
+DO $$ DECLARE
+  deadline timestamptz := clock_timestamp() + interval '{limit_ms} ms';
+  awaited text[] := '{{{writers}}}';
+  home regclass;
+  places tid[];
+  writers text;
+  others_ids text[];
+  left_ms int;
+BEGIN
+  FOR home, places IN
+    SELECT split_part(place, '/', 1)::oid, array_agg(split_part(place, '/', 2)::tid)
+    FROM unnest(string_to_array({rows}, ' ')) place GROUP BY 1
+  LOOP
+    LOOP
+      SELECT string_agg(DISTINCT xid, ' or ') FILTER (WHERE relation = home AND xid = ANY (awaited)),
+             array_agg(transactionid::text) FILTER (WHERE transactionid IS NOT NULL AND (xid = ANY (awaited)) IS NOT TRUE)
+      INTO writers, others_ids FROM {locks};
+      EXIT WHEN writers IS NULL;
+
+      -- Keep the rows that are locked, unless that is visibly by another transaction.
+      BEGIN
+        EXECUTE format('SELECT ARRAY(SELECT ctid FROM ONLY %1$s WHERE ctid = ANY ($1) AND (xmax::text = ANY ($2)) IS NOT TRUE
+          EXCEPT SELECT * FROM (SELECT ctid FROM ONLY %1$s WHERE ctid = ANY ($1) FOR SHARE SKIP LOCKED) free)', home)
+        INTO places USING places, others_ids;
+        RAISE SQLSTATE 'AC001';
+      EXCEPTION
+        WHEN SQLSTATE 'AC001' THEN
+        -- The role may lack the right to lock, or the transaction may be read-only.
+        WHEN OTHERS THEN EXIT;
+      END;
+      EXIT WHEN cardinality(places) = 0;
+
+      left_ms := extract(epoch FROM deadline - clock_timestamp()) * 1000;
+      IF left_ms <= 0 THEN
+        RAISE lock_not_available USING
+          MESSAGE = format('accede: a read of %s has waited for the global transaction %s for all of --lock-wait', home, writers),
+          HINT = 'See accede tx why. If that is the transaction of this request, read under its XID.';
+      END IF;
+
+      -- A wait for the row's lock lets deadlocks be found. It is short, because the lock may turn out
+      -- to be that of an ordinary transaction's savepoint.
+      BEGIN
+        PERFORM set_config('lock_timeout', least(left_ms, 2000)::text, true);
+        EXECUTE format('SELECT FROM ONLY %s WHERE ctid = $1 FOR SHARE', home) USING places[1];
+        places := places[2:];
+        RAISE SQLSTATE 'AC001';
+      EXCEPTION WHEN SQLSTATE 'AC001' OR lock_not_available OR serialization_failure THEN
+      END;
+    END LOOP;
+  END LOOP;
+END $$
