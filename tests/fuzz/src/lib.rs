@@ -3,6 +3,7 @@
 
 pub mod directory;
 mod dtm;
+pub mod held;
 mod input;
 mod mutate;
 pub mod mysql;
@@ -33,7 +34,13 @@ pub struct Target {
 }
 
 /// All fuzz targets.
-pub const TARGETS: [Target; 9] = [
+pub const TARGETS: [Target; 10] = [
+    Target {
+        name: "held",
+        check: held::check_held,
+        make: held::make_program,
+        memory: 2 << 20,
+    },
     Target {
         name: "mysql",
         check: mysql::check_mysql,

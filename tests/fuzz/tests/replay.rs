@@ -116,6 +116,11 @@ fn proxy_target_passes_corpus_and_mutations() {
 }
 
 #[test]
+fn held_target_passes_corpus_and_mutations() {
+    replay("held");
+}
+
+#[test]
 fn mysql_target_passes_corpus_and_mutations() {
     replay("mysql");
 }

@@ -276,6 +276,11 @@ impl<'a, H: Host> Connection<'a, H> {
     async fn read_defaults(&mut self) -> Step {
         self.parameters = self.servers.own.parameters.clone();
         self.batch.is_open = true;
+        if self.options.reads_wait {
+            self.tell(backend::PARAMETER_STATUS, b"accede.reads\0wait\0");
+            // Some drivers hide that message, so their hooks ask for the setting.
+            self.send_own("SET accede.reads = wait");
+        }
         // The proxy enforces `required` itself, so it lifts the setting for a capture that may be
         // installed.
         self.send_own(format!(
@@ -299,9 +304,6 @@ impl<'a, H: Host> Connection<'a, H> {
                 }
             }
             settings.values = settings.initial.clone();
-        }
-        if self.options.reads_wait {
-            self.tell(backend::PARAMETER_STATUS, b"accede.reads\0wait\0");
         }
         self.end_batch().await
     }

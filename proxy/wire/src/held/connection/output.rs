@@ -79,6 +79,8 @@ pub(super) enum Effect {
     Describes(Arc<Prepared>),
     /// The message runs these statements, one for each command tag.
     Runs(VecDeque<Arc<Sql>>),
+    /// The message opens a block for a local transaction that the client has begun earlier.
+    Resumes,
     /// The row has the values of these settings, which a held session has set for the session.
     Settings(Vec<String>),
     /// The row says whether the transaction has written, and whether it holds advisory locks.

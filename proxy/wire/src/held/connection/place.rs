@@ -276,7 +276,7 @@ impl<H: Host> Connection<'_, H> {
         self.catch_up().await?;
         self.local.place = Some(place);
         if self.local.status == Status::Open {
-            self.send_own(self.local.modes.begin());
+            self.send_command(&self.local.modes.begin(), Effect::Resumes);
         }
         self.restore_local();
         Ok(())

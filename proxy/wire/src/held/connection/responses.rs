@@ -454,6 +454,13 @@ impl<H: Host> Connection<'_, H> {
                     };
                     name
                 }
+                // The server stays idle, which must not end the client's transaction: its next
+                // statements would commit one by one.
+                Effect::Resumes => {
+                    self.local.place = None;
+                    self.local.savepoints.clear();
+                    continue;
+                }
                 _ => continue,
             };
             self.servers
