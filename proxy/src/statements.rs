@@ -14,7 +14,7 @@ pub(crate) struct Scanned<'a> {
     pub(crate) reader: Reader<'a>,
     pub(crate) keywords: Keywords<'a>,
     /// The body of a function in SQL's own syntax has semicolons between BEGIN ATOMIC and END.
-    open_blocks: usize,
+    is_in_body: bool,
 }
 
 impl<'a> Scanned<'a> {
@@ -24,13 +24,13 @@ impl<'a> Scanned<'a> {
 
     fn push(&mut self, token: Token<'a>) {
         let tokens = self.reader.tokens();
-        if self.open_blocks > 0 {
-            self.open_blocks += usize::from(token.is("case"));
-            self.open_blocks -= usize::from(token.is("end"));
-        } else if token.is("atomic") && tokens.before(tokens.0.len(), 1).is("begin") {
+        let previous = |distance| tokens.before(tokens.0.len(), distance);
+        if self.is_in_body {
+            let is_empty = previous(1).is("atomic") && previous(2).is("begin");
+            self.is_in_body = !(token.is("end") && (previous(1) == Token::End || is_empty));
+        } else if token.is("atomic") && previous(1).is("begin") {
             let object = tokens.from(1).skip("or").skip("replace");
-            self.open_blocks =
-                usize::from(tokens.is(0, "create") && object.is(0, "function procedure"));
+            self.is_in_body = tokens.is(0, "create") && object.is(0, "function procedure");
         }
         self.keywords.push(token);
         self.reader.push(token);
@@ -47,7 +47,7 @@ pub(crate) fn for_each<'a>(text: &'a str, mut visit: impl FnMut(Scanned<'a>)) ->
     };
     let mut current = Scanned::default();
     let is_readable = scan(text, |token| match token {
-        Token::End if current.open_blocks == 0 => finish(std::mem::take(&mut current)),
+        Token::End if !current.is_in_body => finish(std::mem::take(&mut current)),
         token => current.push(token),
     });
     finish(current);

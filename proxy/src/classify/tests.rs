@@ -132,6 +132,7 @@ fn sql_is_classified_by_its_keywords() {
                 "PREPARE TRANSACTION 'a'",
                 "COMMIT PREPARED 'a'",
                 "BEGIN; DELETE FROM t",
+                "CREATE FUNCTION f() RETURNS int BEGIN ATOMIC SELECT t.case FROM t; END; COMMIT",
                 "SELECT begin atomic FROM t; COMMIT",
                 "DELETE FROM t; COMMIT",
                 "ROLLBACK TO a; DELETE FROM t",

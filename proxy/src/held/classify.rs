@@ -29,6 +29,9 @@ const NEUTRAL: &str = "set reset show close deallocate discard load prepare";
 /// How many kinds of statement a script can alternate between, and still share their descriptions.
 const RECENT_KINDS: usize = 16;
 
+/// How many statements of one text can wait for undecided writers. Each needs its own description.
+const MAX_WAITING_STATEMENTS: usize = 10_000;
+
 /// Splits the text of a Query or Parse message into its statements, and classifies them for held
 /// mode. A text without any gives one statement that does nothing.
 #[must_use]
@@ -47,7 +50,8 @@ pub fn split(bytes: &Bytes, reads_wait: bool) -> Vec<Part> {
     let mut add = |mut statement: Scanned<'_>, span: Range<usize>| {
         let mut sql = classify(&mut statement, bytes.slice(span.clone()));
         let only_queries = sql.access < Access::Write && !sql.effects.locks_rows;
-        if reads_wait && only_queries && !statement.reader.is_abridged() {
+        let is_bounded = parts.len() < MAX_WAITING_STATEMENTS && !statement.reader.is_abridged();
+        if reads_wait && only_queries && is_bounded {
             sql.query = query::read(statement.tokens(), &text[span.clone()]);
         }
         let like = share(sql, &mut recent);
@@ -145,6 +149,7 @@ fn classify(statement: &mut Scanned<'_>, text: Bytes) -> Sql {
         calls,
     } = if runs_now { body } else { Body::default() };
     let writes = tokens.is(0, "insert update delete merge truncate")
+        || tokens.is(0, "explain") && keywords.writes && tokens.find("analyze").is_some()
         || runs_now && tokens.is(0, "with create") && keywords.has_inner_write
         || tokens.is(0, "copy") && !tokens.is_symbol(1, "(") && tokens.find("from").is_some();
     let access = match () {
@@ -226,6 +231,9 @@ fn with_kind(sql: Sql, tokens: Tokens<'_>) -> Sql {
     });
     let kind = if let Some(value) = own_setting(tokens, "reads") {
         match value {
+            _ if tokens.is(1, "local") => Kind::Invalid(refusal(
+                "accede.reads lasts until the next SET accede.xid; leave out LOCAL",
+            )),
             "" | "wait" | "nowait" => Kind::SetReads {
                 waits: value != "nowait",
             },

@@ -21,7 +21,7 @@ const CAUTIOUS_QUESTION: &str = "SELECT current_setting('accede.state', true)";
 pub(crate) const QUERY: &str = "SELECT CASE
     WHEN count(*) FILTER (WHERE locktype = 'transactionid')
       <= CASE pg_catalog.current_setting('accede.held', true) WHEN 'on' THEN 1 ELSE 0 END THEN 'read'
-    WHEN bool_or(mode = 'RowExclusiveLock') THEN 'written' ELSE 'locked' END AS \"accede.state\"
+    WHEN bool_or(mode IN ('RowExclusiveLock', 'AccessExclusiveLock')) THEN 'written' ELSE 'locked' END AS \"accede.state\"
   FROM pg_catalog.pg_locks
   WHERE pg_catalog.pg_current_xact_id_if_assigned() IS NOT NULL AND pid = pg_catalog.pg_backend_pid()";
 

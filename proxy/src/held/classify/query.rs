@@ -24,13 +24,8 @@ pub(super) fn read(tokens: Tokens<'_>, text: &str) -> Option<Query> {
     if !tokens.is(0, "select with") && !tokens.is_symbol(0, "(") {
         return None;
     }
-    let main = keyword(tokens, "select").filter(|_| tokens.is(0, "with"));
     let starts = (0..tokens.0.len()).filter(|index| is_keyword(tokens, *index, "select"));
-    let read_one = |start: usize| {
-        let with = main.filter(|main| *main <= start);
-        let with = with.map_or(0..0, |main| span_of(&tokens.0[..main], text));
-        select(tokens.from(start), with, text)
-    };
+    let read_one = |start| select(tokens, start, text);
     let selects: Vec<_> = starts.take(MAX_SELECTS).filter_map(read_one).collect();
     (!selects.is_empty()).then(|| Query {
         span: span_of(tokens.0, text),
@@ -62,8 +57,21 @@ fn split_at<'a>(tokens: Tokens<'a>, words: &str) -> (Tokens<'a>, Tokens<'a>) {
     (Tokens(before), Tokens(rest))
 }
 
-/// Reads the SELECT with which `tokens` begin.
-fn select(tokens: Tokens<'_>, with: Range<usize>, text: &str) -> Option<Select> {
+/// The nearest WITH clause whose query contains the token at `index`.
+fn with_clause(query: Tokens<'_>, index: usize) -> Option<Tokens<'_>> {
+    let is_start = |at: &usize| query.is(*at, "with") && (*at == 0 || query.is_symbol(at - 1, "("));
+    let contains = |at: &usize| query.from(*at).outermost().any(|inner| at + inner >= index);
+    let start = (0..index)
+        .rev()
+        .filter(is_start)
+        .take(MAX_SELECTS)
+        .find(contains)?;
+    Some(split_at(query.from(start), "select").0)
+}
+
+/// Reads the SELECT that begins at `start`.
+fn select(query: Tokens<'_>, start: usize, text: &str) -> Option<Select> {
+    let tokens = query.from(start);
     let enclosed = Tokens(&tokens.0[..=tokens.outermost().last()?]);
     let (own, _) = split_at(enclosed, "union intersect except");
     let (columns, clauses) = split_at(own, "from");
@@ -71,9 +79,11 @@ fn select(tokens: Tokens<'_>, with: Range<usize>, text: &str) -> Option<Select> 
     let tables = tables(split_at(source, "where").0, text);
     let is_limited = keyword(rest, "limit fetch").is_some()
         && !rest.is(0, "group having")
-        && !columns.is(1, "distinct");
+        && !columns.is(1, "distinct")
+        && columns.find("over").is_none();
     (!tables.is_empty()).then(|| Select {
-        with,
+        with: with_clause(query, start).map_or(0..0, |with| span_of(with.0, text)),
+        needs_one_row: query.before(start, 2).is("exists") && rest.0.is_empty(),
         columns: span_of(columns.0, text),
         source: span_of(source.0, text),
         limit: is_limited.then(|| span_of(rest.0, text)),

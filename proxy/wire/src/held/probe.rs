@@ -2,7 +2,7 @@
 //!
 //! 1. [`undecided_query`] finds the tables that held or prepared branches have written. Most reads
 //!    end here.
-//! 2. A *probe* repeats the read's search, and returns the rows that anybody has ever locked.
+//! 2. A *probe* repeats the read's search, and returns the rows that may be locked.
 //! 3. [`wait`] waits for those of them that such a branch has locked now.
 
 use std::{
@@ -30,7 +30,7 @@ pub struct Query {
 /// One SELECT of a [`Query`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Select {
-    /// The query's WITH clause, if the SELECT follows that.
+    /// The nearest WITH clause that the SELECT follows or is part of. It may be empty.
     pub with: Range<usize>,
     /// From the word SELECT to the last result column.
     pub columns: Range<usize>,
@@ -38,6 +38,8 @@ pub struct Select {
     pub source: Range<usize>,
     /// The remaining clauses, if they limit the number of rows.
     pub limit: Option<Range<usize>>,
+    /// The SELECT follows EXISTS, so one row decides it.
+    pub needs_one_row: bool,
     /// The name of each table in FROM, and the word by which its columns are qualified.
     pub tables: Vec<(String, Range<usize>)>,
 }
@@ -87,7 +89,10 @@ impl Query {
             ]
             .concat()
         });
-        let whole = [with, b" SELECT", &column, source].concat();
+        let limit = if select.needs_one_row { " LIMIT 1" } else { "" };
+        let alone = [b" SELECT", &column[..], source, limit.as_bytes()].concat();
+        // A WITH query may have the name of the table that it reads.
+        let in_context = (!with.is_empty()).then(|| [with, &alone].concat());
         let is_repeatable = |search: &Vec<u8>| {
             let functions = sql
                 .calls
@@ -110,7 +115,8 @@ impl Query {
         };
         limited
             .into_iter()
-            .chain([whole])
+            .chain(in_context)
+            .chain([alone])
             .filter(is_repeatable)
             .map(probe)
             .collect()
@@ -119,7 +125,11 @@ impl Query {
 
 /// An expression for a row's table and place, such as `16384/(0,1)`, unless it is certainly free.
 fn locked_row(table: &[u8]) -> Vec<u8> {
-    let template = "CASE WHEN @.xmax <> '0' AND @.xmax <> @.xmin THEN @.tableoid::text || '/' || @.ctid::text END";
+    // An xmax stays after its transaction has ended. SQL cannot see whether it is a transaction's id
+    // or a multixact's, so it must be outdated as the one and unassigned as the other.
+    let template = "CASE WHEN @.xmax <> '0' AND @.xmax <> @.xmin AND (pg_catalog.mxid_age(@.xmax) > 0 \
+        OR pg_catalog.age(@.xmax) <= (SELECT pg_catalog.age(pg_snapshot_xmin(pg_current_snapshot())::xid))) \
+        THEN @.tableoid::text || '/' || @.ctid::text END";
     let parts: Vec<_> = template.split('@').map(str::as_bytes).collect();
     parts.join(table)
 }

@@ -51,22 +51,32 @@ impl Body {
         body
     }
 
-    /// Adds procedural code, and its strings if it runs dynamic SQL.
+    /// Adds procedural code, and the SQL in its strings.
     fn with_code(self, text: &str) -> Self {
-        let outer = Reader::of_code(self, text);
-        let mut body = outer.body;
-        if outer.has_dynamic_sql {
-            scan(text, |token| {
-                if let Some(piece) = token.content() {
-                    let inner = Reader::of_code(std::mem::take(&mut body), &piece);
-                    // A leading space suggests the middle of an UPDATE.
-                    let is_computed =
-                        !piece.starts_with(' ') && settings::has_computed_name(inner.tokens());
-                    body = inner.body;
-                    body.effects.computes_setting |= is_computed;
-                }
-            });
-        }
+        let Reader {
+            mut body,
+            has_dynamic_sql,
+            ..
+        } = Reader::of_code(self, text);
+        let mut is_message = false;
+        scan(text, |token| {
+            is_message = token.is("raise") || is_message && token != Token::End;
+            let Some(piece) = token.content().filter(|_| !is_message) else {
+                return;
+            };
+            if !has_dynamic_sql {
+                // Another function may run it, and following a setting in vain refuses nothing.
+                return body
+                    .sets
+                    .extend(Reader::of_code(Self::default(), &piece).body.sets);
+            }
+            let inner = Reader::of_code(std::mem::take(&mut body), &piece);
+            // A leading space suggests the middle of an UPDATE.
+            let is_computed =
+                !piece.starts_with(' ') && settings::has_computed_name(inner.tokens());
+            body = inner.body;
+            body.effects.computes_setting |= is_computed;
+        });
         body
     }
 
@@ -117,8 +127,11 @@ impl Body {
         if !persistence.is(0, "temp temporary") && !is_in_schema(0) && !is_in_schema(1) {
             return;
         }
+        let is_table = !is_in_schema(1);
         let effects = &mut self.effects;
         effects.creates_temporary = true;
+        let end = name.0.iter().position(|token| token.is("create into"));
+        let name = Tokens(&name.0[..end.unwrap_or(name.0.len())]);
         let is_on_commit = |at: &usize| name.is(*at, "on") && name.is(at + 1, "commit");
         let action = name
             .outermost()
@@ -126,7 +139,7 @@ impl Body {
             .map_or(Token::End, |at| name.at(at + 2));
         let table = name
             .name(if name.is_symbol(1, ".") { 2 } else { 0 })
-            .filter(|_| !is_in_schema(1));
+            .filter(|_| is_table);
         if action.is("drop") {
             return effects.dropped_tables.extend(table);
         } else if action.is("delete") {
@@ -231,11 +244,14 @@ impl<'a> Reader<'a> {
         let (previous, rest) = (tokens.before(index, 1), tokens.from(index + 1));
         match &*keyword {
             _ if previous == Token::Other(".") && !rest.is_symbol(0, "(") => {}
-            b"declare" => self.is_declaring = !rest.is(1, "cursor"),
+            b"declare" if self.starts_statement(index) || previous == Token::Other(">") => {
+                self.is_declaring = !rest.is(1, "cursor");
+            }
+            b"do" => self.has_dynamic_sql |= self.starts_statement(index),
             b"begin" => self.is_declaring = false,
             b"execute" | b"spi_exec" | b"spi_exec_query" => self.has_dynamic_sql = true,
             b"notify" if self.starts_statement(index) => {
-                self.body.effects.notifies |= self.is_channel(rest);
+                self.body.effects.notifies |= self.has_name(rest);
             }
             b"set" | b"reset" if self.starts_statement(index) => {
                 self.body
@@ -251,9 +267,8 @@ impl<'a> Reader<'a> {
             b"for" => {
                 self.body.effects.locks_rows |= rest.skip("no").skip("key").is(0, "update share");
             }
-            // A name follows the verb, unlike in `TG_OP = 'UPDATE'`.
             b"insert" | b"update" | b"delete" | b"merge" if self.code.is_some() => {
-                self.body.effects.writes_rows |= !previous.is("for key") && rest.name(0).is_some();
+                self.body.effects.writes_rows |= !previous.is("for key") && self.has_name(rest);
             }
             b"current_date" | b"current_time" | b"current_timestamp" | b"localtime"
             | b"localtimestamp" => {
@@ -273,12 +288,12 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// Whether the tokens after the word NOTIFY make it the command, and not a column or a variable.
-    fn is_channel(&self, rest: Tokens<'_>) -> bool {
+    /// Whether a name follows a word, which makes that a command and not a column or a variable.
+    fn has_name(&self, rest: Tokens<'_>) -> bool {
         match rest.0.first() {
             Some(Token::Other("%")) => true,
             Some(token) => token.name().is_some() && !token.is("else end when"),
-            // In dynamic SQL, the channel is appended.
+            // In dynamic SQL, the name is appended.
             None => self.code.is_none_or(|code| code.ends_with(' ')),
         }
     }

@@ -64,6 +64,7 @@ fn query() -> Query {
         columns: 0..0,
         source: 0..0,
         limit: None,
+        needs_one_row: false,
         tables: vec![(TABLE.to_owned(), 0..0)],
     };
     Query {

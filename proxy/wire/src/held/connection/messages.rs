@@ -186,6 +186,17 @@ impl<H: Host> Connection<'_, H> {
             return self.relay_query(body, parts).await;
         }
         let count = parts.len();
+        // PostgreSQL gives the statements of a Query a transaction block, which LOCK and DECLARE need.
+        let has_control = parts.iter().any(|part| part.like.kind.is_control());
+        if count > 1
+            && !has_control
+            && self.is_plain()
+            && self.local.status == Status::Idle
+            && !self.local.is_wrapped
+        {
+            self.enter(false).await?;
+            self.wrap();
+        }
         for (number, part) in (1..).zip(parts) {
             let sql = part.into_sql(&text);
             if sql.kind == Kind::ShowState {

@@ -146,9 +146,14 @@ impl<H: Host> Connection<'_, H> {
     async fn wait(&mut self, statement: &str) -> Step {
         let local = &self.local;
         let is_read_only = local.modes.or(self.settings.default_modes()).is_read_only == Some(true);
-        let is_simple = local.access <= Access::Read && !local.has_changed_settings;
-        let steps_out =
-            local.status == Status::Open && !self.batch.is_aside && (is_read_only || is_simple);
+        // On its own session, a transaction would begin again with another clock and other modes.
+        let is_simple = local.access <= Access::Read
+            && !local.has_changed_settings
+            && !local.effects.reads_start_time;
+        let is_suitable = is_read_only
+            || is_simple
+            || self.servers.turn.is_some() && local.access < Access::Write;
+        let steps_out = local.status == Status::Open && !self.batch.is_aside && is_suitable;
         if !steps_out || !self.suspend().await? {
             self.send_own(statement);
             return self.settle().await;

@@ -377,6 +377,7 @@ impl<H: Host> Connection<'_, H> {
         }
         if sql.kind == Kind::DiscardAll {
             self.settings.discard();
+            self.local_reads_wait = true;
             self.servers.peer = None;
             // What the client has left on a held session now counts as another client's.
             self.id = self.host.new_id();

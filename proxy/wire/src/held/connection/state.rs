@@ -5,7 +5,7 @@ use bytes::Bytes;
 use super::{Connection, Place, Step, local::Status, output::Effect};
 use crate::{
     State,
-    held::{Host, Kind, Part, Sql},
+    held::{Access, Host, Kind, Part, Sql},
     message::backend,
     state::{self, COLUMN, QUERY, QUESTION, TAG},
 };
@@ -39,14 +39,15 @@ impl<H: Host> Connection<'_, H> {
             (status, _) if status == Status::Failed || local.lost.is_some() => {
                 state::row(State::Failed.name())
             }
-            (_, None) => state::row(State::Read.name()),
-            (_, Some(place)) => {
+            // The query takes a snapshot, after which the isolation level cannot be set.
+            (_, Some(place)) if local.access > Access::None => {
                 self.switch(place).await?;
                 let is_at_peer = matches!(place, Place::Peer(_));
                 self.send_command(if is_at_peer { QUESTION } else { QUERY }, Effect::None);
                 self.settle().await?;
                 state::row(&self.batch.row.concat())
             }
+            _ => state::row(State::Read.name()),
         };
         self.reply(backend::DATA_ROW, &row, Effect::None);
         self.reply(backend::COMMAND_COMPLETE, TAG, Effect::None);

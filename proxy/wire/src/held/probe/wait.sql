@@ -4,6 +4,8 @@ DO $$ DECLARE
   awaited text[] := '{{{writers}}}';
   home regclass;
   places tid[];
+  search text;
+  freed tid;
   writers text;
   others_ids text[];
   left_ms int;
@@ -12,6 +14,10 @@ BEGIN
     SELECT split_part(place, '/', 1)::oid, array_agg(split_part(place, '/', 2)::tid)
     FROM unnest(string_to_array({rows}, ' ')) place GROUP BY 1
   LOOP
+    -- A role's rights may be on the partitioned table alone.
+    search := format('SELECT ctid FROM %s WHERE tableoid = %s AND ctid = ANY ($1)',
+      CASE WHEN has_any_column_privilege(home, 'UPDATE') THEN 'ONLY ' || home ELSE coalesce(pg_partition_root(home), home)::text END,
+      home::oid);
     LOOP
       SELECT string_agg(DISTINCT xid, ' or ') FILTER (WHERE relation = home AND xid = ANY (awaited)),
              array_agg(transactionid::text) FILTER (WHERE transactionid IS NOT NULL AND (xid = ANY (awaited)) IS NOT TRUE)
@@ -20,8 +26,8 @@ BEGIN
 
       -- Keep the rows that are locked, unless that is visibly by another transaction.
       BEGIN
-        EXECUTE format('SELECT ARRAY(SELECT ctid FROM ONLY %1$s WHERE ctid = ANY ($1) AND (xmax::text = ANY ($2)) IS NOT TRUE
-          EXCEPT SELECT * FROM (SELECT ctid FROM ONLY %1$s WHERE ctid = ANY ($1) FOR SHARE SKIP LOCKED) free)', home)
+        EXECUTE format('SELECT ARRAY(%1$s AND (xmax::text = ANY ($2)) IS NOT TRUE
+          EXCEPT SELECT * FROM (%1$s FOR SHARE SKIP LOCKED) free)', search)
         INTO places USING places, others_ids;
         RAISE SQLSTATE 'AC001';
       EXCEPTION
@@ -42,8 +48,9 @@ BEGIN
       -- to be that of an ordinary transaction's savepoint.
       BEGIN
         PERFORM set_config('lock_timeout', least(left_ms, 2000)::text, true);
-        EXECUTE format('SELECT FROM ONLY %s WHERE ctid = $1 FOR SHARE', home) USING places[1];
-        places := places[2:];
+        EXECUTE search || ' LIMIT 1 FOR SHARE' INTO freed USING places;
+        -- Without a row, all have been replaced, or row-level security keeps them from being locked.
+        places := CASE WHEN freed IS NULL THEN '{{}}' ELSE array_remove(places, freed) END;
         RAISE SQLSTATE 'AC001';
       EXCEPTION WHEN SQLSTATE 'AC001' OR lock_not_available OR serialization_failure THEN
       END;

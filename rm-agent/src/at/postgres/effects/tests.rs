@@ -23,6 +23,8 @@ fn effects_are_found_in_static_and_dynamic_sql() {
         ("q := format($q$NOTIFY %I$q$, c); EXECUTE q", "notify"),
         ("CREATE LOCAL TEMPORARY TABLE t (a int)", "temporary"),
         ("EXECUTE 'create temp table t (' || c", "temporary"),
+        ("BEGIN PERFORM 1 AS declare; NOTIFY a; END", "notify"),
+        ("BEGIN DO $x$ BEGIN NOTIFY a; END $x$; END", "notify"),
         ("CREATE TABLE pg_temp.t (a int)", "temporary"),
         ("PERFORM dblink_exec('a', 'b')", "remote"),
         ("set_config('app.' || k, v, false)", "computed"),
@@ -47,6 +49,7 @@ fn columns_variables_comments_and_messages_have_no_effects() {
         "set_config('app.' || k, v, true)",
         "EXECUTE format('SET app.user = %L', v); EXECUTE 'SET LOCAL ' || k",
         "EXECUTE 'UPDATE ' || t || ' SET ' || c || ' = 1'",
+        "EXECUTE 'SELECT 1'; RAISE NOTICE 'Notify sent'",
         "clock_timestamp()",
         "set_config",
         "",
@@ -73,4 +76,16 @@ fn call_is_found_once_wherever_a_long_statement_is_abridged() {
             "{place}"
         );
     }
+}
+
+#[test]
+fn settings_and_writes_are_found_in_strings() {
+    let effects = |text| Body::of(text).effects;
+    assert!(
+        effects("PERFORM run('SET a.b = 7')")
+            .session_settings
+            .contains("a.b")
+    );
+    assert!(effects("EXECUTE format('UPDATE %I SET n = 1', t)").writes_rows);
+    assert!(!effects("IF TG_OP = 'UPDATE' THEN EXECUTE q; END IF").writes_rows);
 }

@@ -3,6 +3,7 @@
 //! | step | |
 //! |---|---|
 //! | `a: SQL` | The client `a` runs it. In the extended protocol, `; ` separates a pipeline's statements |
+//! | `a queries: SQL` | The same, but always in the simple protocol |
 //! | `a sends: SQL`, `a waits`, `a reads` | The same in parts, with a check that no answer arrives |
 //! | `a would wait: SQL` | Checks that it waits for a lock, and cancels it |
 //! | `a prepares NAME: SQL`, `a executes NAME: VALUES` | Named statements of the protocol |
@@ -164,6 +165,7 @@ impl<'a> Stage<'a> {
         let client = self.clients.get_mut(name).context("it has connected")?;
         match action {
             [] => return self.protocol.queue(client, &text).answer().await,
+            ["queries"] => return client.run(&text).await,
             ["reads"] => return client.answer().await,
             ["prepares", name] => {
                 let describe = format!("S{name}\0");
