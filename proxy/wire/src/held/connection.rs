@@ -1,7 +1,9 @@
 //! One client's connection in held mode.
 
+mod batch;
 mod checks;
 mod control;
+mod exchange;
 mod held;
 mod local;
 mod losses;
@@ -14,15 +16,15 @@ mod state;
 mod suspend;
 mod work;
 
-use std::{
-    collections::{HashMap, VecDeque},
-    sync::Arc,
-};
+use std::{collections::HashMap, sync::Arc};
 
 use accede_proto::Xid;
-use bytes::BytesMut;
 
-use self::{local::Local, messages::Portal, output::Sent};
+use self::{
+    batch::{Batch, Phase},
+    local::Local,
+    messages::Portal,
+};
 use super::{
     Branch, Host, Options, Pipe, Server,
     locks::SessionLocks,
@@ -141,36 +143,6 @@ pub struct Connection<'a, H: Host> {
     batch: Batch,
 }
 
-/// The state of the client's current batch.
-#[derive(Debug, Default)]
-struct Batch {
-    /// The client waits for responses, so it can be told of an error.
-    is_open: bool,
-    unanswered: VecDeque<Sent>,
-    /// The connection is waiting for the next message of the batch.
-    awaits_client: bool,
-    /// The current server has got messages since its last Sync.
-    is_unsynced: bool,
-    /// The current server may be buffering responses until it gets a Flush.
-    needs_flush: bool,
-    /// The current server expects the data of a COPY.
-    is_copying: bool,
-    /// The batch reads on the client's own session, beside its local transaction.
-    is_aside: bool,
-    /// The batch has a write, so an error fails that write.
-    has_write: bool,
-    /// The first error. From then on, the client's messages are skipped.
-    error: Option<ErrorResponse>,
-    /// The last row of the proxy's own statements.
-    row: Vec<String>,
-    /// The result of the last probe.
-    probed: Option<String>,
-    /// The host has canceled a statement that waited too long for a lock.
-    has_lock_timeout: bool,
-    /// A command tag that the client gets only if the proxy's statements behind it succeed.
-    withheld: Option<BytesMut>,
-}
-
 impl<H: Host> std::fmt::Debug for Connection<'_, H> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Connection")
@@ -275,7 +247,7 @@ impl<'a, H: Host> Connection<'a, H> {
     /// Reads the settings that the role or the database may have set, and ends the login.
     async fn read_defaults(&mut self) -> Step {
         self.parameters = self.servers.own.parameters.clone();
-        self.batch.is_open = true;
+        self.batch.phase = Phase::Serving;
         if self.options.reads_wait {
             self.tell(backend::PARAMETER_STATUS, b"accede.reads\0wait\0");
             // Some drivers hide that message, so their hooks ask for the setting.

@@ -6,6 +6,7 @@ use accede_proto::Xid;
 
 use super::{
     Connection, Place, Step, Stop,
+    batch::{Phase, Pipeline},
     local::Status,
     messages::ignore_skip,
     output::{Effect, NAME, Owner},
@@ -50,8 +51,9 @@ impl<H: Host> Connection<'_, H> {
         let (now, restarts) = (self.host.now(), turn.restarts_for(level, self.options));
         let begins = restarts || turn.begun.is_none();
         if begins {
-            (turn.begun, turn.has_committed, turn.server.settings) =
-                (Some((now, level)), false, None);
+            turn.begun = Some((now, level));
+            turn.has_committed = false;
+            turn.server.settings = None;
         }
         let is_other_client = turn.server.client.replace(self.id) != Some(self.id);
         // A rollback to the savepoint restores the settings of whoever came before.
@@ -334,7 +336,8 @@ impl<H: Host> Connection<'_, H> {
         if let Some(mut turn) = self.servers.turn.take() {
             turn.is_in_use = false;
         }
-        (self.servers.current, self.local.place) = (Place::Own, None);
+        self.servers.current = Place::Own;
+        self.local.place = None;
     }
 
     /// After an error, frees the held session at once unless the client could still roll back to a
@@ -372,10 +375,8 @@ impl<H: Host> Connection<'_, H> {
         if self.servers.turn.is_none() {
             return Ok(());
         }
-        let (is_open, error) = (
-            std::mem::take(&mut self.batch.is_open),
-            self.batch.error.take(),
-        );
+        let phase = std::mem::replace(&mut self.batch.phase, Phase::Housekeeping);
+        let error = self.batch.error.take();
         self.send_command(ROLL_BACK, Effect::None);
         self.send_command(RELEASE, Effect::None);
         let synced = ignore_skip(self.sync().await);
@@ -392,7 +393,8 @@ impl<H: Host> Connection<'_, H> {
                 );
             }
         }
-        (self.batch.is_open, self.batch.error) = (is_open, error);
+        self.batch.phase = phase;
+        self.batch.error = error;
         synced
     }
 
@@ -405,7 +407,8 @@ impl<H: Host> Connection<'_, H> {
             self.skip(self.batch.unanswered.len());
             self.servers.current = place;
         }
-        (self.batch.is_open, self.batch.withheld) = (false, None);
+        self.batch.phase = Phase::Housekeeping;
+        self.batch.withheld = None;
         self.batch
             .unanswered
             .retain(|sent| !matches!(sent.owner, Owner::Reply(_)));
@@ -432,9 +435,9 @@ impl<H: Host> Connection<'_, H> {
             return;
         }
         // A client that has all its responses expects no error until its next message.
-        let is_expected = !self.batch.awaits_client || !self.batch.unanswered.is_empty();
+        let is_expected = !self.batch.is_at_rest();
         self.skip(self.batch.unanswered.len());
-        (self.batch.is_unsynced, self.batch.needs_flush) = (false, false);
+        self.batch.pipeline = Pipeline::Synced;
         // A block that has only read loses nothing, and may continue under another XID or none.
         let local = &self.local;
         let is_intact = !is_expected
@@ -446,7 +449,8 @@ impl<H: Host> Connection<'_, H> {
             self.report(error);
         }
         self.local.lost = (!is_intact).then(|| error.clone());
-        (self.servers.current, self.local.place) = (Place::Own, None);
+        self.servers.current = Place::Own;
+        self.local.place = None;
         if let Some(turn) = self.servers.turn.take() {
             self.host.doom(turn, error.message(), is_retryable);
         }

@@ -19,6 +19,17 @@ pub(super) enum Status {
     Failed,
 }
 
+/// Whether others want the held session, since the local transaction's last statement.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum Turn {
+    #[default]
+    Uncontested,
+    /// Another connection or the global commit waits, so the transaction tries to step aside.
+    Wanted,
+    /// It could not, and is not asked again.
+    Kept,
+}
+
 #[derive(Debug, Default)]
 pub(super) struct Local {
     pub(super) status: Status,
@@ -44,8 +55,7 @@ pub(super) struct Local {
     pub(super) has_changed_settings: bool,
     /// The transaction has state that could not be restored after a suspension.
     pub(super) is_pinned: bool,
-    /// The server has said, since the last statement, that the transaction cannot be suspended.
-    pub(super) has_refused_to_yield: bool,
+    pub(super) turn: Turn,
     /// The transaction has done something that its commit keeps.
     pub(super) has_work: bool,
     /// The client has cleared `accede.xid` for this transaction, so it may write without an XID.
@@ -62,7 +72,8 @@ impl Local {
     pub(super) fn apply(&mut self, sql: &Arc<Sql>) {
         match &sql.kind {
             Kind::Begin(modes) => {
-                (self.status, self.modes) = (Status::Open, modes.or(self.modes));
+                self.status = Status::Open;
+                self.modes = modes.or(self.modes);
                 self.is_wrapped = false;
             }
             Kind::SetTransaction(modes) => self.modes = modes.or(self.modes),

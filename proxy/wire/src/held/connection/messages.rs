@@ -6,7 +6,8 @@ use bytes::Bytes;
 
 use super::{
     Batch, Connection, Place, Step, Stop,
-    local::{Local, Status},
+    batch::Phase,
+    local::{Local, Status, Turn},
     output::{ALL_ROWS, Effect, NAME, NO_PARAMETERS, Owner},
     work::Run,
 };
@@ -36,9 +37,8 @@ pub(super) enum Portal {
 impl<H: Host> Connection<'_, H> {
     pub(super) async fn serve_batch(&mut self) -> Step {
         loop {
-            let was_asked = self.local.has_refused_to_yield;
             let Some((tag, body)) = self.poll_client().await? else {
-                if self.local.has_refused_to_yield && !was_asked {
+                if self.local.turn == Turn::Wanted {
                     Box::pin(self.yield_turn()).await?;
                 }
                 continue;
@@ -49,11 +49,12 @@ impl<H: Host> Connection<'_, H> {
                 COPY_DATA | COPY_DONE | COPY_FAIL => continue,
                 _ => {}
             }
-            if !std::mem::replace(&mut self.batch.is_open, true) {
+            if !self.batch.phase.is_in_batch() {
+                self.batch.phase = Phase::Serving;
                 self.batch.error = None;
             }
             // After an error in the extended protocol, the server skips even a Query.
-            if matches!(tag, QUERY | FUNCTION_CALL) && self.batch.is_unsynced {
+            if matches!(tag, QUERY | FUNCTION_CALL) && self.batch.needs_sync() {
                 ignore_skip(self.settle().await)?;
             }
             let is_skipped = self.batch.error.is_some() && tag != SYNC;
@@ -144,7 +145,7 @@ impl<H: Host> Connection<'_, H> {
             Status::Open => b"T",
             Status::Failed => b"E",
         };
-        self.local.has_refused_to_yield = false;
+        self.local.turn = Turn::Uncontested;
         self.tell(backend::READY_FOR_QUERY, status);
         let unanswered = std::mem::take(&mut self.batch.unanswered);
         self.batch = Batch {

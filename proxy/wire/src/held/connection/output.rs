@@ -8,7 +8,7 @@ use std::{
 
 use bytes::BytesMut;
 
-use super::{Connection, Place};
+use super::{Connection, Place, batch::Pipeline};
 use crate::{
     ErrorResponse,
     doubt::NONE,
@@ -90,14 +90,17 @@ pub(super) enum Effect {
 impl<H: Host> Connection<'_, H> {
     pub(super) fn send(&mut self, tag: u8, parts: &[&[u8]], owner: Owner, effect: Effect) {
         message::write(&mut self.servers.current().pipe.output, tag, parts);
-        self.batch.is_unsynced = !ends_with_ready(tag);
-        self.batch.needs_flush = self.batch.is_unsynced;
+        self.batch.pipeline = match ends_with_ready(tag) {
+            true => Pipeline::Synced,
+            false => Pipeline::Buffering,
+        };
         self.batch.unanswered.push_back(Sent { tag, owner, effect });
     }
 
     /// Makes the server send the responses that it has buffered.
     pub(super) fn send_flush(&mut self) {
-        if std::mem::take(&mut self.batch.needs_flush) {
+        if self.batch.pipeline == Pipeline::Buffering {
+            self.batch.pipeline = Pipeline::Flushed;
             message::write(&mut self.servers.current().pipe.output, FLUSH, &[]);
         }
     }

@@ -48,7 +48,7 @@ impl<H: Host> Connection<'_, H> {
     }
 
     async fn move_to(&mut self, xid: Option<Xid>, only_reads: bool) -> Step {
-        if self.batch.is_unsynced {
+        if self.batch.needs_sync() {
             self.settle().await?;
         }
         if self.local.status == Status::Failed {
@@ -253,7 +253,7 @@ impl<H: Host> Connection<'_, H> {
         }
         if self.servers.current != Place::Own
             || !std::mem::take(&mut self.has_been_away)
-            || self.batch.is_unsynced
+            || self.batch.needs_sync()
         {
             return Ok(());
         }
@@ -264,7 +264,7 @@ impl<H: Host> Connection<'_, H> {
         if std::mem::take(&mut self.has_own_sequences) {
             self.send_statement(b"DISCARD SEQUENCES", false, Owner::Nobody, Effect::None);
         }
-        if self.batch.is_unsynced {
+        if self.batch.needs_sync() {
             self.send(SYNC, &[], Owner::Nobody, Effect::None);
         }
         Ok(())

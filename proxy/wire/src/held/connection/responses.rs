@@ -1,25 +1,24 @@
-//! Waits for the current server, and handles its messages.
+//! Handles the current server's messages.
 
 use std::sync::Arc;
 
-use bytes::{Buf as _, BytesMut};
+use bytes::BytesMut;
 
 use super::{
-    Connection, Place, Step, Stop,
+    Connection, Place, Step,
     local::{Local, Status},
     output::{Effect, Owner, Sent},
 };
 use crate::{
     ErrorResponse, codes,
     held::{
-        Cursor, Event, Host, Kind, Sql, Wait,
+        Cursor, Host, Kind, Sql,
         locks::SessionLocks,
         server::{Parsed, Prepared},
         settings::{self, Change},
         sql::mentions,
     },
-    limits,
-    message::{self, Header, backend::*, frontend},
+    message::{self, backend::*, frontend},
     queue::{completes, ends_with_ready},
     state,
 };
@@ -32,187 +31,7 @@ const ENDS_OF_WAITS: [&str; 3] = [
 ];
 
 impl<H: Host> Connection<'_, H> {
-    /// Does I/O until something happens. Returns whether the turn is wanted. `awaits_client` means
-    /// that the connection needs the client's next message, however long that is.
-    pub(super) async fn exchange(&mut self, awaits_client: bool) -> Step<bool> {
-        let is_held = self.servers.branch().is_some();
-        let (local, server) = (&self.local, &mut self.servers.current().pipe);
-        let is_short = |buffer: &BytesMut| buffer.len() < limits::BUFFERED_BYTES;
-        let is_between_batches = awaits_client && !self.batch.is_open;
-        let wait = Wait {
-            // The limit for the client's output is higher, because a client may write all its
-            // requests before it reads.
-            reads_client: is_short(&server.output)
-                && self.client.output.len() < 4 * limits::BUFFERED_BYTES
-                && (awaits_client || is_short(&self.client.input)),
-            reads_server: is_short(&self.client.output),
-            is_held,
-            is_busy: !self.batch.unanswered.is_empty(),
-            may_yield: is_between_batches
-                && is_held
-                && local.status == Status::Open
-                && !local.has_refused_to_yield,
-            is_idle: is_between_batches
-                && local.status == Status::Idle
-                && self.client.input.is_empty(),
-        };
-        match self.host.exchange(&mut self.client, server, wait).await {
-            Event::Io => Ok(false),
-            Event::Wanted => Ok(true),
-            Event::LockTimeout => {
-                self.batch.has_lock_timeout = true;
-                Ok(false)
-            }
-            Event::RolledBack(error) => {
-                self.lose(&error, false);
-                Ok(false)
-            }
-            Event::Stopping => {
-                Err(ErrorResponse::fatal(codes::ADMIN_SHUTDOWN, "the proxy is stopping").into())
-            }
-        }
-    }
-
-    /// Handles the messages that the current server has sent.
-    pub(super) fn receive(&mut self) -> Step {
-        loop {
-            let sent = self
-                .batch
-                .unanswered
-                .pop_front_if(|sent| matches!(sent.owner, Owner::Reply(_)));
-            if let Some(Sent {
-                owner: Owner::Reply(bytes),
-                ..
-            }) = sent
-            {
-                self.release_withheld();
-                self.client.output.extend_from_slice(&bytes);
-                continue;
-            }
-            let server = &mut self.servers.current().pipe;
-            match message::take(&mut server.input)? {
-                Some((tag, body)) => self.handle_response(tag, body)?,
-                None if server.is_gone => self.server_is_gone(None)?,
-                None => return Ok(()),
-            }
-        }
-    }
-
-    fn server_is_gone(&mut self, error: Option<ErrorResponse>) -> Step {
-        let why = error
-            .as_ref()
-            .map_or("its connection was closed", ErrorResponse::message);
-        match self.servers.current {
-            Place::Own => Err(Stop::Close(error)),
-            Place::Held(_) => {
-                let message = format!(
-                    "the held session is lost, so the global transaction rolls back: {why}"
-                );
-                self.lose(
-                    &ErrorResponse::new(codes::TRANSACTION_ROLLBACK, &message),
-                    false,
-                );
-                Ok(())
-            }
-            // A local commit may have been under way, so only a lost connection tells the truth.
-            Place::Peer(_) => {
-                let message = format!(
-                    "the proxy that holds this global transaction's session is lost: {why}"
-                );
-                Err(ErrorResponse::fatal(codes::CONNECTION_FAILURE, &message).into())
-            }
-        }
-    }
-
-    /// Waits until the server has answered everything, or expects the data of a COPY.
-    pub(super) async fn drain(&mut self) -> Step {
-        self.send_flush();
-        loop {
-            self.receive()?;
-            if self.batch.unanswered.is_empty() || self.batch.is_copying {
-                return Ok(());
-            }
-            self.exchange(false).await?;
-        }
-    }
-
-    /// Like [`drain`](Self::drain), but relays a COPY to its end, and fails if the batch has.
-    pub(super) async fn settle(&mut self) -> Step {
-        self.drain().await?;
-        while self.batch.is_copying {
-            self.relay_copy().await?;
-            self.drain().await?;
-        }
-        self.batch
-            .error
-            .as_ref()
-            .map_or(Ok(()), |_| Err(Stop::Skip))
-    }
-
-    /// Ends what the current server has got with a Sync, and settles it.
-    pub(super) async fn sync(&mut self) -> Step {
-        if self.batch.is_unsynced {
-            self.send(frontend::SYNC, &[], Owner::Proxy, Effect::None);
-        }
-        self.settle().await
-    }
-
-    /// Returns the client's next message, or `None` if something else has happened first.
-    pub(super) async fn poll_client(&mut self) -> Step<Option<(u8, BytesMut)>> {
-        let dropped = self.refused_bytes.min(self.client.input.len());
-        self.client.input.advance(dropped);
-        self.refused_bytes -= dropped;
-        if let Some(header) = Header::read(&self.client.input)? {
-            header.check_from_client()?;
-            let is_text = matches!(header.tag, frontend::QUERY | frontend::PARSE);
-            if is_text && header.length > limits::MAX_STATEMENT_BYTES && self.scope.is_guarded() {
-                self.refused_bytes = header.size();
-                return Ok(Some((header.tag, BytesMut::new())));
-            }
-        }
-        let is_behind = self.batch.unanswered.len() >= limits::MAX_UNANSWERED;
-        if is_behind {
-            self.send_flush();
-        } else if let Some(message) = message::take(&mut self.client.input)? {
-            return Ok(Some(message));
-        } else if self.client.is_gone {
-            return Err(Stop::Close(None));
-        }
-        self.batch.awaits_client = true;
-        let is_wanted = self.exchange(!is_behind).await;
-        let received = self.receive();
-        self.batch.awaits_client = false;
-        self.local.has_refused_to_yield |= is_wanted?;
-        received?;
-        Ok(None)
-    }
-
-    async fn relay_copy(&mut self) -> Step {
-        while self.batch.is_copying {
-            match self.poll_client().await? {
-                // During a COPY the server ignores a Sync, and the client sends another afterwards.
-                None | Some((frontend::SYNC | frontend::FLUSH, _)) => {}
-                Some((
-                    tag @ (frontend::COPY_DATA | frontend::COPY_DONE | frontend::COPY_FAIL),
-                    body,
-                )) => {
-                    message::write(&mut self.servers.current().pipe.output, tag, &[&body]);
-                    self.batch.is_copying = tag == frontend::COPY_DATA;
-                    self.batch.needs_flush = self.batch.is_unsynced;
-                }
-                Some((frontend::TERMINATE, _)) => return Err(Stop::Close(None)),
-                Some(_) => {
-                    return Err(message::damaged(
-                        "the client sent a statement during COPY FROM STDIN",
-                    )
-                    .into());
-                }
-            }
-        }
-        Ok(())
-    }
-
-    fn handle_response(&mut self, tag: u8, body: BytesMut) -> Step {
+    pub(super) fn handle_response(&mut self, tag: u8, body: BytesMut) -> Step {
         let sent = self.batch.unanswered.front();
         let owner = sent.map_or(&Owner::Client, |sent| &sent.owner);
         let is_complete = sent.is_some_and(|sent| completes(sent.tag, tag));
@@ -478,7 +297,7 @@ impl<H: Host> Connection<'_, H> {
             return;
         }
         self.batch.error = Some(error.clone());
-        if self.batch.is_open {
+        if self.batch.phase.is_in_batch() {
             self.batch.withheld = None;
             error.write(&mut self.client.output);
             self.note_error(error);

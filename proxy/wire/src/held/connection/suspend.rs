@@ -5,7 +5,7 @@
 
 use super::{
     Connection, Place, Step, Stop,
-    local::{Local, Status},
+    local::{Local, Status, Turn},
     messages::ignore_skip,
     output::{NAME, PEER_NAME},
 };
@@ -17,6 +17,7 @@ use crate::held::{
 impl<H: Host> Connection<'_, H> {
     /// Gives the turn to another connection, if the local transaction can be suspended.
     pub(super) async fn yield_turn(&mut self) -> Step {
+        self.local.turn = Turn::Kept;
         match self.suspend().await {
             Err(Stop::Skip) => self.leave_held().await?,
             suspended => drop(suspended?),

@@ -1,0 +1,88 @@
+//! The state of a client's current batch: its messages up to a Sync, or one Query.
+
+use std::collections::VecDeque;
+
+use bytes::BytesMut;
+
+use super::output::Sent;
+use crate::ErrorResponse;
+
+/// What the connection is doing, which decides whether the client can be told of an error.
+///
+/// ```text
+/// Idle ⇄ Housekeeping ── a message ──▶ Serving ⇄ Receiving
+///              ▲─────── ReadyForQuery ────┘
+/// ```
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum Phase {
+    /// It waits for the first message of a batch.
+    Idle,
+    /// It works for itself, as when it gives up its turn. The client expects no response to that.
+    #[default]
+    Housekeeping,
+    /// It handles a message of the batch.
+    Serving,
+    /// It waits for the next message of the batch.
+    Receiving,
+}
+
+impl Phase {
+    /// Whether the client waits for a ReadyForQuery.
+    pub(super) fn is_in_batch(self) -> bool {
+        matches!(self, Self::Serving | Self::Receiving)
+    }
+
+    /// The phase while the connection waits for the client's next message.
+    pub(super) fn waiting(self) -> Self {
+        match self.is_in_batch() {
+            true => Self::Receiving,
+            false => Self::Idle,
+        }
+    }
+}
+
+/// What the current server was sent last.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum Pipeline {
+    /// A Sync or a Query, which it answers with ReadyForQuery.
+    #[default]
+    Synced,
+    /// Another message, whose response it may keep until it gets a Flush.
+    Buffering,
+    /// A Flush. It answers all that it has got, but still needs a Sync.
+    Flushed,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Batch {
+    pub(super) phase: Phase,
+    pub(super) pipeline: Pipeline,
+    pub(super) unanswered: VecDeque<Sent>,
+    /// The current server expects the data of a COPY.
+    pub(super) is_copying: bool,
+    /// The batch reads on the client's own session, beside its local transaction.
+    pub(super) is_aside: bool,
+    /// The batch has a write, so an error fails that write.
+    pub(super) has_write: bool,
+    /// The host has canceled a statement that waited too long for a lock.
+    pub(super) has_lock_timeout: bool,
+    /// The first error. From then on, the client's messages are skipped.
+    pub(super) error: Option<ErrorResponse>,
+    /// The last row of the proxy's own statements.
+    pub(super) row: Vec<String>,
+    /// The result of the last probe.
+    pub(super) probed: Option<String>,
+    /// A command tag that the client gets only if the proxy's statements behind it succeed.
+    pub(super) withheld: Option<BytesMut>,
+}
+
+impl Batch {
+    pub(super) fn needs_sync(&self) -> bool {
+        self.pipeline != Pipeline::Synced
+    }
+
+    /// Whether the connection owes nothing until the client's next message.
+    pub(super) fn is_at_rest(&self) -> bool {
+        matches!(self.phase, Phase::Idle | Phase::Receiving) && self.unanswered.is_empty()
+    }
+}
