@@ -28,7 +28,7 @@ class Action(Generic[_Input, _Result]):
         self, actions: Actions, name: str, timeout: float, run: Callable[..., _Result]
     ) -> None:
         self.name, self._actions, self._timeout = name, actions, timeout
-        self._handlers = {"run": Handler(run)}
+        self._handlers = {"run": Handler(run, is_run=True)}
         self.__doc__ = run.__doc__
 
     def confirm(self, function: Function) -> Function:

@@ -76,10 +76,10 @@ def _sql_of(connection: Any, is_async: bool) -> Sql:
 class Handler:
     """A function of the call and the input, or of the call alone. It runs under `local`."""
 
-    def __init__(self, function: Callable[..., Any]) -> None:
+    def __init__(self, function: Callable[..., Any], is_run: bool = False) -> None:
         if is_generator_function(function):
             raise TypeError(f"the handler {function!r} is a generator, so a call would not run it")
-        self._function = function
+        self._function, self._is_run = function, is_run
         self.is_async = inspect.iscoroutinefunction(function)
         self.takes_input = _accepts(function, 2)
         if not (self.takes_input or _accepts(function, 1)):
@@ -91,7 +91,7 @@ class Handler:
     def run(self, call: Call, input_: object, awaiter: Awaiter | None = None) -> Any:
         if self.is_async:
             return (awaiter or on_new_loop)(self.run_async(call, input_))
-        with Local(), ExitStack() as contexts:
+        with self._local(call), ExitStack() as contexts:
             for context in list(handler_contexts):
                 contexts.enter_context(context())
             result = self._start(call, input_)
@@ -107,10 +107,13 @@ class Handler:
     async def run_async(self, call: Call, input_: object) -> Any:
         if not self.is_async:
             return await off_loop(lambda: self.run(call, input_))
-        with Local():
+        with self._local(call):
             result = await self._start(call, input_)
             call._fence.check_committed()
             return refuse_deferred(result, self._function, "its action")
+
+    def _local(self, call: Call) -> Local:
+        return Local(step_of=call.xid if self._is_run else None)
 
     def _start(self, call: Call, input_: object) -> Any:
         return self._function(call, input_) if self.takes_input else self._function(call)

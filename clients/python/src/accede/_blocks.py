@@ -32,11 +32,17 @@ def local(function: Function | None = None) -> Local | Function:
 class Local:
     """Created by `local`."""
 
+    def __init__(self, step_of: str | None = None) -> None:
+        """A saga's step arrives outside the transaction that waits for it, and names its XID."""
+        self._step_of = Scope(step_of) if step_of else None
+
     def __call__(self, function: Function) -> Function:
         return decorate(function, Local, "accede.local")
 
     def __enter__(self) -> None:
-        self._block = entered(Scope(is_local=True, undecided=current_scope().undecided))
+        outer = current_scope()
+        enclosing = outer.transaction or self._step_of
+        self._block = entered(Scope(is_local=True, enclosing=enclosing, undecided=outer.undecided))
         self._block.__enter__()
 
     def __exit__(self, *error: object) -> None:
@@ -56,7 +62,9 @@ def use_xid(xid: str | None) -> AbstractContextManager[None]:
     transaction back, and raises RolledBackError unless it raises something else.
     """
     if xid is None:
-        return entered(Scope(is_suspended=True, undecided=current_scope().undecided))
+        outer = current_scope()
+        scope = Scope(is_suspended=True, enclosing=outer.transaction, undecided=outer.undecided)
+        return entered(scope)
     return _joined(parse_xid(xid))
 
 

@@ -84,6 +84,8 @@ class Link:
         self.is_direct = self.parameter("accede.proxy") != "on"
         """It reaches the database itself."""
         self._has_told_xid = False
+        self._reads_can_wait = self.parameter("accede.reads") == "wait"
+        self._told_reads: str | None = "wait"
 
     @property
     def question(self) -> str:
@@ -121,13 +123,20 @@ class Link:
     def allow_plain_writes(self) -> None:
         """Lets the local transaction write without an XID, where no statement can ask for that."""
 
-    def tell(self, setting: str) -> Iterator[Query]:
+    def must_tell_reads(self, reads: str) -> bool:
+        return self._reads_can_wait and reads != self._told_reads
+
+    def tell(self, setting: str, reads: str) -> Iterator[Query]:
         if setting != self.told:
             # If the hook is interrupted, the statement may or may not have arrived.
             self.told = None
             self._has_told_xid |= setting not in ("", "local")
             yield Query(f"SET accede.xid = '{setting}'")
-            self.told = setting
+            self.told, self._told_reads = setting, "wait"
+        if self.must_tell_reads(reads):
+            self._told_reads = None
+            yield Query(f"SET accede.reads = '{reads}'")
+            self._told_reads = reads
 
     def start(self) -> Iterator[Query]:
         scope, state, local = current_scope(), self.state(), self.local
@@ -150,7 +159,7 @@ class Link:
         if state is not State.IDLE and setting != self.told:
             yield from local.look_before_leaving(can_ask=state is State.OPEN)
         local.found = None
-        yield from self.tell(setting)
+        yield from self.tell(setting, scope.reads)
 
     def start_ending(self, commits: bool) -> None:
         # Unlike the proxy, the database takes a SET back with a rollback, which may restore an XID.

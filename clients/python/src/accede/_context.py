@@ -43,6 +43,10 @@ class Scope:
     """There is no XID on purpose, so writes are allowed."""
     is_suspended: bool = False
     """There is no XID on purpose, but writes are not allowed by that."""
+    is_safe_request: bool = False
+    """It is `local` only by default, for a method such as GET."""
+    enclosing: Scope | None = None
+    """The transaction that it has stepped out of."""
     is_finished: bool = False
     """Its transaction has ended, or its request has responded, so it can no longer write."""
     is_over: bool = False
@@ -95,6 +99,17 @@ class Scope:
         if self.xid is None:
             return "local" if self.is_local else ""
         return "closed" if self.is_finished else self.xid
+
+    @property
+    def transaction(self) -> Scope | None:
+        """The transaction that its code is inside of, even if it has stepped out."""
+        return self if self.xid else self.enclosing
+
+    @property
+    def reads(self) -> str:
+        """The value of `accede.reads`. Inside a transaction, `local` would wait for its own XID."""
+        is_enclosed = self.enclosing is not None and not self.enclosing.is_over
+        return "nowait" if self.is_local and (self.is_safe_request or is_enclosed) else "wait"
 
     def roll_back_only(self, reason: str) -> None:
         if self.is_finished:

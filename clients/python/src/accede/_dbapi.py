@@ -117,11 +117,11 @@ class DbApiLink(Link):
 
     def tell_now(self) -> None:
         """For statements that bypass the hook, which would otherwise run under the last XID."""
-        driver, setting = self._driver(), current_scope().setting
-        if setting != self.told:
+        driver, scope = self._driver(), current_scope()
+        if scope.setting != self.told or self.must_tell_reads(scope.reads):
             # After a BEGIN, the driver would refuse to change the isolation level.
             autocommit, driver.autocommit = driver.autocommit, True
-            self._send(self.tell(setting))
+            self._send(self.tell(scope.setting, scope.reads))
             # After an error the pool discards the connection.
             driver.autocommit = autocommit
 

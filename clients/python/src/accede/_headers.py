@@ -109,7 +109,8 @@ def read_headers(
             "was done. Usual causes: the caller's HTTP client does not send it, or the call was "
             "made in another thread or outside any transaction"
         )
-    return Scope(is_local=local_by_default and "none" not in values(_CONTEXT))
+    is_local = local_by_default and "none" not in values(_CONTEXT)
+    return Scope(is_local=is_local, is_safe_request=method in SAFE_METHODS)
 
 
 def read_environ(environ: Mapping[str, Any], strict: bool, local_by_default: bool) -> Scope:

@@ -16,6 +16,7 @@ from psycopg.conninfo import conninfo_to_dict
 from steps import (
     ACTIONS,
     ADD,
+    BALANCE,
     DATABASE_URL,
     PORT,
     VERIFIER,
@@ -51,7 +52,19 @@ django.setup()
 
 http = accede.requests.install(requests.Session(), strict=True, allow=[404])
 http.trust_env = False
-actions = define_actions(report)
+
+
+def balance():
+    with connection.cursor() as cursor:
+        cursor.execute(BALANCE)
+        return cursor.fetchone()[0]
+
+
+def run_action(call, value):
+    return balance() if value == "balance" else report("run", call, value)
+
+
+actions = define_actions(run_action, report)
 
 
 class Entry(models.Model):
@@ -122,6 +135,9 @@ class Steps:
     def add(self, id_, amount):
         with connection.cursor() as cursor:
             cursor.execute(ADD.format(amount="%s", id="%s"), [amount, id_])
+
+    def balance(self):
+        self.notes.append(balance())
 
     def count(self, id_):
         self.notes.append(str(Entry.objects.filter(id=id_).count()))

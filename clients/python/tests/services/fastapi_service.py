@@ -15,6 +15,7 @@ from sqlalchemy.orm import DeclarativeBase, Mapped, mapped_column
 from steps import (
     ACTIONS,
     ADD,
+    BALANCE,
     DATABASE_URL,
     PORT,
     VERIFIER,
@@ -38,7 +39,18 @@ Session = async_sessionmaker(engine)
 http = accede.httpx.install(
     httpx.AsyncClient(trust_env=False, timeout=60), strict=True, allow=[404]
 )
-actions = define_actions(report_async)
+
+
+async def balance():
+    async with Session() as session:
+        return await session.scalar(text(BALANCE))
+
+
+async def run_action(call, value):
+    return await (balance() if value == "balance" else report_async("run", call, value))
+
+
+actions = define_actions(run_action, report_async)
 
 app = FastAPI()
 app.mount("/accede", ACTIONS.asgi())
@@ -101,6 +113,7 @@ async def stream(id: str, size: Annotated[int, Query(alias="bytes")]):
     return StreamingResponse(body())
 
 
+@app.get("/run")
 @app.post("/run")
 async def run(request: Request):
     steps = Steps(request)
@@ -132,6 +145,9 @@ class Steps:
         async with engine.begin() as connection:
             statement = text(ADD.format(amount=":amount", id=":id"))
             await connection.execute(statement, {"amount": amount, "id": id_})
+
+    async def balance(self):
+        self.notes.append(await balance())
 
     async def count(self, id_):
         async with Session() as session:

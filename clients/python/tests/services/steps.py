@@ -12,6 +12,7 @@ PORT = int(os.environ["PORT"])
 DATABASE_URL = os.environ["DATABASE_URL"]
 VERIFIER = accede.Verifier(os.environ["WEBHOOK_SECRET"])
 ADD = "UPDATE account SET balance = balance + {amount} WHERE id = {id}"
+BALANCE = "SELECT balance::text FROM account WHERE id = 'ann'"
 ACTIONS = accede.Actions(f"http://127.0.0.1:{PORT}/accede", secret=os.environ["WEBHOOK_SECRET"])
 
 
@@ -48,10 +49,10 @@ async def report_async(handler, call, value):
     return await asyncio.to_thread(report, handler, call, value)
 
 
-def define_actions(report):
+def define_actions(run, report):
     defined = {}
     for name, timeout in {"pay": 30, "book": 30, "hurry": 0.2}.items():
-        action = defined[name] = ACTIONS.action(name, timeout=timeout)(partial(report, "run"))
+        action = defined[name] = ACTIONS.action(name, timeout=timeout)(run)
         action.cancel(partial(report, "cancel"))
         if name != "book":
             action.confirm(partial(report, "confirm"))
