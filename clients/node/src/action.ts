@@ -1,7 +1,7 @@
 // What an action is, and how its handlers run, whoever asks for them.
 
 import { checkDuration, checkOptions } from "./calls.js";
-import { local } from "./context.js";
+import { local, localBeforeDecision } from "./context.js";
 import { ActionError, messageOf } from "./errors.js";
 import { fence } from "./fence.js";
 import { isPlainObject, toJson } from "./json.js";
@@ -86,7 +86,8 @@ export class Definition {
     const entry = { xid, branch, name, confirms, handler, startedAt: performance.now() };
     const key = `${xid}-${String(branch)}`;
     const call: Call = { xid, branch, key, result, results, fence: (tx) => fence(tx, entry) };
-    const value = await local(() => this.#handlers[handler]?.(call as Call<undefined>, input));
+    const enter = handler === "run" ? localBeforeDecision : local;
+    const value = await enter(() => this.#handlers[handler]?.(call as Call<undefined>, input));
     // `cancel: () => fetch(…)` resolves whatever the provider says.
     const { ok, status, text } = Object(value) as Partial<Response>;
     if (ok === false && typeof text === "function") {

@@ -24,6 +24,8 @@ export type Peer = "proxy" | "primary" | "read-only" | "standby";
 /** The way to the database, which connections share if their pool does not tell them apart. */
 export interface Route {
   peer?: Peer;
+  /** Whether the proxy has `--reads wait`. Unset if the login was missed. */
+  readsCanWait?: boolean;
 }
 
 /** Makes one statement read-only, and leaves nothing behind in the session. */

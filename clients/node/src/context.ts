@@ -6,7 +6,19 @@ import type { Scope } from "./scope.js";
 /** A request that `localByDefault` runs inside `local`, until its work is closed. */
 export interface OrdinaryRequest {
   readonly ordinaryWork: PendingWork;
+  /** Whether it has a method such as GET. */
+  readonly isSafe: boolean;
 }
+
+/** The work of `local` or `withoutXid`. */
+interface Outside {
+  readonly place: "local" | "suspended";
+  /** The transaction that it has stepped out of. */
+  readonly enclosing: Pick<Scope, "isOver"> | undefined;
+}
+
+/** A value of `accede.reads`: whether reads wait for the undecided writers of their rows. */
+export type Reads = "wait" | "nowait";
 
 /** One run of the work of `retry` in a global transaction. */
 export interface Attempt {
@@ -33,7 +45,7 @@ export interface EnclosingLock {
 export type Place = Scope | "local" | "suspended" | undefined;
 
 /** What a task passes on to the tasks and callbacks that it starts. */
-export type Context = Place | OrdinaryRequest | Attempt;
+export type Context = Scope | Outside | OrdinaryRequest | Attempt | undefined;
 
 // A bundler can load this module twice. With a storage each, the copy that hooks the pool would not
 // see the XID that the other one has set.
@@ -66,7 +78,21 @@ export function currentContext(): Context {
 export function currentPlace(): Place {
   const context = currentContext();
   if (isOrdinary(context)) return context.ordinaryWork.isClosed ? undefined : "local";
+  if (isOutside(context)) return context.place;
   return isAttempt(context) ? context.scope : context;
+}
+
+/** Inside a transaction, `local` would wait for its own XID. */
+export function currentReads(): Reads {
+  if (currentPlace() !== "local") return "wait";
+  const context = currentContext();
+  const skips = isOrdinary(context) ? context.isSafe : enclosingTransaction()?.isOver === false;
+  return skips ? "nowait" : "wait";
+}
+
+function enclosingTransaction(): Outside["enclosing"] {
+  const context = currentContext();
+  return isOutside(context) ? context.enclosing : currentScope();
 }
 
 export function currentScope(): Scope | undefined {
@@ -87,6 +113,10 @@ export function currentAttempt(): Attempt | undefined {
 
 export function isOrdinary(context: Context): context is OrdinaryRequest {
   return typeof context === "object" && "ordinaryWork" in context;
+}
+
+function isOutside(context: Context): context is Outside {
+  return typeof context === "object" && "place" in context;
 }
 
 function isAttempt(context: Context): context is Attempt {
@@ -129,10 +159,15 @@ export function currentXid(): string | undefined {
  * `accede.xid=required`, and their commit waits for rows that are undecided.
  */
 export function local<T>(work: () => T): Promise<Awaited<T>> {
-  return awaitIn("local", work);
+  return awaitIn({ place: "local", enclosing: enclosingTransaction() }, work);
+}
+
+/** For an action's run. As a saga's step, it arrives outside the transaction that waits for it. */
+export function localBeforeDecision<T>(work: () => T): Promise<Awaited<T>> {
+  return awaitIn({ place: "local", enclosing: enclosingTransaction() ?? { isOver: false } }, work);
 }
 
 /** Runs `work` as if it had lost its XID, so `accede.xid=required` refuses its writes. */
 export function withoutXid<T>(work: () => T): Promise<Awaited<T>> {
-  return awaitIn("suspended", work);
+  return awaitIn({ place: "suspended", enclosing: enclosingTransaction() }, work);
 }

@@ -35,7 +35,7 @@ export function contextOf(
   if (scope) return scope;
   if (!strict || isSafe) {
     const isLocal = localByDefault && !headers[CONTEXT_HEADER]?.includes("none");
-    return isLocal ? { ordinaryWork: new PendingWork(() => undefined) } : undefined;
+    return isLocal ? { ordinaryWork: new PendingWork(() => undefined), isSafe } : undefined;
   }
   // Not inside `local`, so a request that only poses as a callback still cannot write.
   if (isCallback(headers) && isActionPath(url)) return undefined;

@@ -5,7 +5,12 @@ import { once, wrap } from "./hook.js";
 import { noteBareConnections, notePool } from "./key-database.js";
 import { noteBeginning } from "./local-transaction.js";
 import { deferQuery, observeQuery, type Query } from "./pg-query.js";
-import { PostgresSession, PROXY_PARAMETER, WRITTEN_PARAMETER } from "./postgres-session.js";
+import {
+  LOGIN_PARAMETERS,
+  noteLogin,
+  PostgresSession,
+  WRITTEN_PARAMETER,
+} from "./postgres-session.js";
 import type { Scope } from "./scope.js";
 import type { Statement } from "./session.js";
 
@@ -103,7 +108,7 @@ function routeOf(client: Wired): Route {
   const route: Route = {};
   routes.set(client, route);
   client.connection?.prependListener("parameterStatus", ({ parameterName, parameterValue }) => {
-    if (parameterName === PROXY_PARAMETER) route.peer = "proxy";
+    if (LOGIN_PARAMETERS.includes(parameterName)) noteLogin(route, parameterName);
     if (parameterName === WRITTEN_PARAMETER) sessions.get(client)?.noteWritten(parameterValue);
   });
   return route;

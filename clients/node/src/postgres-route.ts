@@ -1,5 +1,10 @@
 import type { Peer, Route } from "./bypass.js";
-import { type PostgresSession, PROXY_PARAMETER, WRITTEN_PARAMETER } from "./postgres-session.js";
+import {
+  LOGIN_PARAMETERS,
+  noteLogin,
+  type PostgresSession,
+  WRITTEN_PARAMETER,
+} from "./postgres-session.js";
 
 /**
  * Follows the proxy's announcements to a pool of postgres.js, which does not say on which of its
@@ -9,13 +14,18 @@ import { type PostgresSession, PROXY_PARAMETER, WRITTEN_PARAMETER } from "./post
  */
 export class PoolRoute implements Route {
   peer?: Peer;
+  readsCanWait?: boolean;
   readonly sessions: Set<PostgresSession> = new Set();
   /** The sessions whose callback of `sql.begin` has not returned, so that they cannot be committing. */
   readonly midway: WeakSet<PostgresSession> = new WeakSet();
   readonly #unclaimed: string[] = [];
 
   constructor(parameters: Record<string, string>) {
-    observe(parameters, PROXY_PARAMETER, () => (this.peer ??= "proxy"));
+    for (const name of LOGIN_PARAMETERS) {
+      observe(parameters, name, () => {
+        noteLogin(this, name);
+      });
+    }
     observe(parameters, WRITTEN_PARAMETER, (value) => {
       this.#unclaimed.push(value);
       const candidates = [...this.sessions].filter((session) => !this.midway.has(session));

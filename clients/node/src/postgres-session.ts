@@ -3,8 +3,10 @@ import type { Scope } from "./scope.js";
 import { type Delivery, Session, type Statement } from "./session.js";
 import { kindOf, postgresKindOf } from "./sql-text.js";
 
-/** The parameter with which the proxy announces itself at the login. */
-export const PROXY_PARAMETER = "accede.proxy";
+const READS_PARAMETER = "accede.reads";
+/** The parameters with which the proxy announces itself, and `--reads wait`, at the login. */
+export const LOGIN_PARAMETERS: readonly string[] = ["accede.proxy", READS_PARAMETER];
+const READS = `SELECT current_setting('${READS_PARAMETER}', true)`;
 /** Has the value `XID N` before the result of each local commit that has added writes to the XID. */
 export const WRITTEN_PARAMETER = "accede.written";
 const STATE_WITHOUT_PROXY =
@@ -28,9 +30,10 @@ export class PostgresSession extends Session {
   }
 
   /** Whether the statement can be sent right now. Otherwise, pass it to `enqueue`. */
-  isReadyFor({ setting, asksFirst }: Statement): boolean {
+  isReadyFor({ setting, reads, asksFirst }: Statement): boolean {
     const needsNoCheck = this.#route.peer === "proxy" || setting === "";
-    return needsNoCheck && !asksFirst && this.isIdleUnder(setting);
+    const wanted = this.#route.readsCanWait === false ? "wait" : reads;
+    return needsNoCheck && !asksFirst && this.isIdleUnder(setting, wanted);
   }
 
   override setStatus(isOpen: boolean): void {
@@ -51,13 +54,18 @@ export class PostgresSession extends Session {
   }
 
   protected async deliver(statement: Statement, delivery: Delivery): Promise<void> {
-    const { setting, text, scope } = statement;
+    const { setting, reads, text, scope } = statement;
     const route = this.#route;
-    const kind = route.peer === "proxy" || setting === "" ? undefined : postgresKindOf(text);
+    const lacksReads = reads === "nowait" && route.readsCanWait === undefined;
+    const needsCheck = lacksReads || (route.peer !== "proxy" && setting !== "");
+    const kind = needsCheck ? postgresKindOf(text) : undefined;
     // PostgreSQL would take a snapshot before SET TRANSACTION, or fail the question before ROLLBACK.
     const canAsk = kind !== "control" || this.beganAt === undefined;
     if (kind && canAsk) route.peer ??= await askPeer(this.run);
     await this.tell(settingOn(route, setting));
+    if (lacksReads && canAsk)
+      route.readsCanWait = route.peer === "proxy" && (await this.run(READS)) === "wait";
+    if (route.readsCanWait) await this.tellReads(reads);
     if (!scope || kind === "control" || route.peer === "proxy" || route.peer === "standby")
       await delivery.send();
     else await this.#guard(statement, delivery, kind === "escape");
@@ -85,6 +93,12 @@ export class PostgresSession extends Session {
       this.#isInOwnTransaction = false;
     }
   }
+}
+
+/** Takes one of the {@link LOGIN_PARAMETERS}. */
+export function noteLogin(route: Route, parameter: string): void {
+  route.peer ??= "proxy";
+  route.readsCanWait ||= parameter === READS_PARAMETER;
 }
 
 /** PostgreSQL itself would keep a setting, for which the capture refuses even ordinary writes. */

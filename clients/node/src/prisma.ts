@@ -102,16 +102,14 @@ function noteTransactions(client: object): void {
 /**
  * Prisma collects each `findUnique`, `$transaction([…])` and query of an interactive transaction
  * until the end of the tick, and then starts them all in the context of the first caller. With a
- * loader for each global transaction, that caller has the same XID as the others.
+ * loader for each context, that caller has the same XID as the others.
  */
 function separateBatches(shared: Loader): void {
   const Loader = shared.constructor as new (options: unknown) => Loader;
   const loaders = new WeakMap<object, Loader>();
-  const localLoader = new Loader(shared.options);
   wrap(shared, "request", (_, args, request) => {
     const context = currentContext();
-    if (!context || context === "suspended") return request(...args);
-    if (context === "local") return localLoader.request(...args);
+    if (!context) return request(...args);
     const loader = loaders.get(context) ?? new Loader(shared.options);
     loaders.set(context, loader);
     return loader.request(...args);

@@ -1,7 +1,7 @@
 import { randomUUID } from "node:crypto";
 import { setTimeout as sleep } from "node:timers/promises";
 
-import { currentPlace, currentScope, currentWork } from "./context.js";
+import { currentPlace, currentReads, currentScope, currentWork, type Reads } from "./context.js";
 import { messageOf } from "./errors.js";
 import type { OpenTransaction, PendingWork } from "./pending-work.js";
 import { isConflict, noteFailure } from "./retry.js";
@@ -23,6 +23,7 @@ export interface Statement {
   readonly scope: Scope | undefined;
   /** The value of `accede.xid` that it must run under. */
   readonly setting: string;
+  readonly reads: Reads;
   /** Whether to ask the database for earlier writes first, because afterwards it is too late. */
   readonly asksFirst: boolean;
   hadWritten?: boolean;
@@ -51,6 +52,7 @@ export abstract class Session implements OpenTransaction {
   readonly #opener: WeakRef<Scope> | undefined;
   /** Undefined if unknown, as after a failed SET, which may or may not have arrived. */
   #told: string | undefined;
+  #toldReads: Reads | undefined = "wait";
   readonly #waiting: [Statement, Delivery][] = [];
   #drained = Promise.resolve();
   /** When the open local transaction began. */
@@ -137,6 +139,7 @@ export abstract class Session implements OpenTransaction {
       text,
       scope,
       setting: currentSetting(),
+      reads: currentReads(),
       asksFirst: isLateRollback || (isCursor && this.#users.size > 0),
       end: (error, command) => {
         this.#running.delete(statement);
@@ -204,9 +207,9 @@ export abstract class Session implements OpenTransaction {
     return [current?.scope, ...this.#users.values()].filter((scope) => scope !== undefined);
   }
 
-  /** Whether no statement waits, and the proxy has confirmed this setting. */
-  protected isIdleUnder(setting: string): boolean {
-    return this.#waiting.length === 0 && this.#told === setting;
+  /** Whether no statement waits, and the proxy has confirmed these settings. */
+  protected isIdleUnder(setting: string, reads: Reads): boolean {
+    return this.#waiting.length === 0 && this.#told === setting && this.#toldReads === reads;
   }
 
   protected async tell(setting: string): Promise<void> {
@@ -214,6 +217,14 @@ export abstract class Session implements OpenTransaction {
     this.#told = undefined;
     await this.run(settingStatement(setting));
     this.#told = setting;
+    this.#toldReads = "wait";
+  }
+
+  protected async tellReads(reads: Reads): Promise<void> {
+    if (this.#toldReads === reads) return;
+    this.#toldReads = undefined;
+    await this.run(`SET accede.reads = '${reads}'`);
+    this.#toldReads = reads;
   }
 
   /** Also true if the local transaction has failed, or if no answer comes. */

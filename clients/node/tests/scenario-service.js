@@ -15,6 +15,7 @@ const verifier = new accede.Verifier(WEBHOOK_SECRET);
 const withoutContext = AsyncResource.bind((work) => work());
 
 const save = (id, tx = db) => tx("entry").insert({ id });
+const balance = async () => String((await db("account").where({ id: "ann" }).first()).balance);
 
 async function post(url, steps) {
   const response = await fetch(url, { method: "POST", body: JSON.stringify(steps) });
@@ -23,6 +24,7 @@ async function post(url, steps) {
 }
 
 const reporting = (handler) => async (call, input) => {
+  if (handler === "run" && input === "balance") return balance();
   const { key, result = null, results } = call;
   const body = JSON.stringify({ handler, key, input, result, results });
   const response = await globalThis.fetch(PROVIDER_URL, { method: "POST", body });
@@ -55,6 +57,7 @@ function interpreter(request, notes, unfinished) {
   const verbs = {
     write: (id) => db.transaction((tx) => save(id, tx)),
     add: (id, amount) => db("account").where({ id }).increment("balance", amount),
+    balance: async () => notes.push(await balance()),
     count: async (id) => notes.push((await db("entry").where({ id }).count().first()).count),
     async pending(id) {
       const tx = await db.transaction();
@@ -151,7 +154,7 @@ app.post("/stream", async (request, response) => {
   }, response);
 });
 
-app.post("/run", express.raw({ type: () => true }), async (request, response) => {
+app.all("/run", express.raw({ type: () => true }), async (request, response) => {
   const [notes, unfinished] = [[], []];
   const run = interpreter(request, notes, unfinished);
   const error = await run(JSON.parse(request.body)).catch(nameOf);
