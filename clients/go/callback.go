@@ -14,6 +14,7 @@ import (
 	"strings"
 
 	"accede/internal/exactjson"
+	"accede/internal/scope"
 )
 
 const maxCallbackBytes = 2 << 20
@@ -55,7 +56,7 @@ func (a *Actions) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	c, err := a.readCallback(r)
 	if err == nil {
 		err = recovering(func() (err error) {
-			result, err = a.dispatch(Local(r.Context()), c)
+			result, err = a.dispatch(r.Context(), c)
 			return err
 		})
 	}
@@ -124,7 +125,12 @@ func (a *Actions) dispatch(ctx context.Context, c callback) ([]byte, error) {
 	if !ok {
 		return nil, a.notFound(fmt.Sprintf("this service has no action %.100q", name))
 	}
-	return found.(servedAction).serve(ctx, c)
+	var undecided *scope.Scope
+	if c.Direction == directionRun {
+		// A saga's step arrives outside the transaction that waits for it.
+		undecided = &scope.Scope{Kind: scope.Named, XID: uint64(c.XID)}
+	}
+	return found.(servedAction).serve(scope.StepOut(ctx, scope.Local, undecided), c)
 }
 
 func (a *Actions) notFound(problem string) error {

@@ -47,7 +47,7 @@ func SetHeaders(ctx context.Context, headers http.Header) {
 	}
 }
 
-func decidesHeaders(s *scope.Scope) bool { return s.HasXID() || s == scope.Local }
+func decidesHeaders(s *scope.Scope) bool { return s.HasXID() || s.Is(scope.Local) }
 
 // headerValues also finds the names of a map that net/http has not canonicalized.
 func headerValues(headers http.Header, name string) (all []string) {

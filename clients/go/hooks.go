@@ -51,6 +51,8 @@ func addHook(ctx context.Context, on hooks.Decision, run func(context.Context) e
 		}
 		return nil
 	}
+	// It runs after the decision, even if the scope has no end.
+	hook.Context = scope.StepOut(hook.Context, scope.Local, s.Enclosing)
 	attempt := scope.AttemptOf(ctx)
 	hook.IsVoid = func() bool { return on == hooks.Commit && attempt.HasFailedIn(s) }
 	err := s.Hooks.Add(hook)

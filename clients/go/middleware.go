@@ -139,7 +139,7 @@ func (m Middleware) scopeFor(ctx context.Context, headers http.Header, isSafe bo
 		return nil, false, &HeaderError{"this service requires a transaction, and the request has no header " + Header +
 			"; nothing was done. Make the call inside a transaction, with a client that sends the header"}
 	case xid == 0 && (m.LocalByDefault || outer.IsLocal()) && len(headerValues(headers, scope.LostHeader)) == 0:
-		return &scope.Scope{Kind: scope.LocalByDefault}, true, nil
+		return &scope.Scope{Kind: scope.LocalByDefault, IsSafe: isSafe && !outer.Is(scope.Local)}, true, nil
 	case xid == 0:
 		return nil, false, nil
 	case outer.MustBeJoined() && outer.Kind == scope.Request && XID(outer.XID) == xid:

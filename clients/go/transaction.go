@@ -113,6 +113,7 @@ func (c *Client) run(ctx context.Context, name string, work func(context.Context
 	if err != nil {
 		return &BeginError{name, err}
 	}
+	s.Enclosing = scope.From(ctx).Transaction()
 	defer s.PoolUser.Close()
 	var result []byte
 	if key != nil {
@@ -175,7 +176,7 @@ func (c *Client) run(ctx context.Context, name string, work func(context.Context
 }
 
 func runIn(ctx context.Context, s *scope.Scope, work func(context.Context) error) error {
-	if request := scope.From(ctx); request != nil && request.Kind == scope.LocalByDefault {
+	if request := scope.From(ctx); request.Is(scope.LocalByDefault) {
 		request.Shadows.Add(1)
 		defer request.Shadows.Add(-1)
 	}

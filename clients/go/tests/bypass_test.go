@@ -182,3 +182,29 @@ func TestOtherPathsOfADriverCannotBypassTheProxy(t *testing.T) {
 		return nil
 	})
 }
+
+func TestCaptureRefusesABarePgConnThatBypassesTheProxy(t *testing.T) {
+	rows, config := newCustomers(t), must(pgxpool.ParseConfig(directURL()))
+	config.MaxConns = 1
+	pool := openPool(t, config)
+	write := func(conn *pgxpool.Conn) error {
+		email := []byte(rows.email("bare"))
+		return conn.Conn().PgConn().ExecParams(t.Context(), insert, [][]byte{email}, nil, nil, nil).Read().Err
+	}
+	rollBack(t, func(ctx context.Context) error {
+		return pool.AcquireFunc(ctx, func(conn *pgxpool.Conn) error {
+			refused(t, write(conn))
+			// Each rollback brings the XID back, which must not refuse the local write after it.
+			must(conn.Exec(ctx, "BEGIN; SAVEPOINT a"))
+			for _, end := range []string{"ROLLBACK TO a", "ROLLBACK"} {
+				must(conn.Exec(accede.Local(ctx), end))
+				must(conn.Exec(accede.Local(ctx), insert, rows.email("local")))
+			}
+			must(conn.Exec(ctx, "SELECT 1"))
+			refused(t, write(conn))
+			return nil
+		})
+	})
+	check(t, pool.AcquireFunc(t.Context(), write))
+	rows.expect("bare", "local")
+}

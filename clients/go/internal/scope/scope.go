@@ -30,17 +30,13 @@ const (
 	Request                    // a caller sent the XID, and gets a response
 	Named                      // the application named the XID, so the scope has no end
 	LocalByDefault             // a request without an XID, whose writes are local
-	noXID
-)
-
-// The scopes that have no state. A nil *Scope is a context that never had one, or has lost it.
-var (
-	Suspended = &Scope{Kind: noXID}
-	Local     = &Scope{Kind: noXID}
+	Local                      // the application has asked for local writes
+	Suspended                  // the application has left its transaction, without asking for those
 )
 
 // Scope is a stretch of code in one transaction, or in none. Once it is finished, no new work can
-// enter it, so a check of the work that it has is final.
+// enter it, so a check of the work that it has is final. A nil *Scope is a context that never had
+// one, or has lost it.
 type Scope struct {
 	Kind     Kind
 	XID      uint64
@@ -50,6 +46,9 @@ type Scope struct {
 	Hooks    *hooks.List
 	PoolUser *gate.User
 	Client   any // the *accede.Client, which this package cannot import
+
+	Enclosing *Scope // the transaction that its code has stepped out of, or nil
+	IsSafe    bool   // whether a request of the kind LocalByDefault has a method such as GET
 
 	// The transactions that a request of the kind LocalByDefault is running.
 	Shadows atomic.Int32
@@ -93,11 +92,31 @@ func With(ctx context.Context, s *Scope) context.Context {
 	return context.WithValue(ctx, key{}, s)
 }
 
+// StepOut returns a context without an XID, for code inside the given scope.
+func StepOut(ctx context.Context, kind Kind, outer *Scope) context.Context {
+	return With(ctx, &Scope{Kind: kind, Enclosing: outer.Transaction()})
+}
+
+// Transaction returns the one that the scope's code is inside of, even if it has stepped out.
+func (s *Scope) Transaction() *Scope {
+	if s == nil || s.HasXID() {
+		return s
+	}
+	return s.Enclosing
+}
+
+// Is reports whether there is a scope, and it is of this kind.
+func (s *Scope) Is(kind Kind) bool { return s != nil && s.Kind == kind }
+
 // HasXID reports whether the scope belongs to a transaction, even if it is finished.
 func (s *Scope) HasXID() bool { return s != nil && s.XID != 0 }
 
 // IsLocal reports whether the scope is for writes outside any global transaction.
-func (s *Scope) IsLocal() bool { return s == Local || (s != nil && s.Kind == LocalByDefault) }
+func (s *Scope) IsLocal() bool { return s.Is(Local) || s.Is(LocalByDefault) }
+
+// MustNotWait reports whether a local scope's reads skip the wait for undecided writers. Inside a
+// transaction, they would wait for their own XID.
+func (s *Scope) MustNotWait() bool { return s.IsLocal() && (s.IsSafe || s.Enclosing.MustBeJoined()) }
 
 // IsShadowed reports whether the scope is a request that is running a transaction. Work with the request's
 // own context has then most likely lost the transaction's, and must not become permanent in silence.
@@ -106,7 +125,7 @@ func (s *Scope) IsShadowed() bool { return s != nil && s.Shadows.Load() > 0 }
 // UnlessLost returns nil for a request without an XID that is shadowed or over. A worker that such a
 // request has started may serve other requests later.
 func (s *Scope) UnlessLost() *Scope {
-	if s.IsShadowed() || (s != nil && s.Kind == LocalByDefault && !s.IsServing.Load()) {
+	if s.IsShadowed() || (s.Is(LocalByDefault) && !s.IsServing.Load()) {
 		return nil
 	}
 	return s

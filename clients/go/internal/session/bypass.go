@@ -42,6 +42,30 @@ func (s *Session) FindProxy(ctx context.Context, isMySQL bool) error {
 	return err
 }
 
+// mark sets accede.xid in PostgreSQL itself, so that the capture refuses the writes that no hook sees.
+func (s *Session) mark(ctx context.Context, setting string) error {
+	if !s.isDirect || s.isMySQL {
+		return nil
+	}
+	text := "SET accede.xid = '" + setting + "'"
+	// The capture would refuse local writes too.
+	if !isGlobal(setting) {
+		text, setting = "RESET accede.xid", ""
+	}
+	isOpen := s.mayBeInTransaction()
+	if s.marked == setting && (isOpen || !s.mayLoseMark) {
+		return nil
+	}
+	s.marked, s.mayLoseMark = unsure, isOpen
+	err := s.conn.Exec(ctx, text)
+	if err == nil {
+		s.marked = setting
+	} else if SQLState(err) == failedTransaction {
+		return nil // it cannot write, and its rollback must get through
+	}
+	return err
+}
+
 // isBypassing reports whether the connection serves an XID without the proxy.
 func (s *Session) isBypassing() bool { return s.isDirect && isGlobal(s.told) }
 

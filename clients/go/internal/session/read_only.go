@@ -11,6 +11,7 @@ const (
 	readOnlyTransaction = "25006"
 	activeTransaction   = "25001"
 	noTransaction       = "25P01"
+	failedTransaction   = "25P02"
 
 	guardSavepoint = "SAVEPOINT accede_read"
 	// These also count the statements in functions, views and triggers.
@@ -68,7 +69,7 @@ func (s *Session) mayHideStatement(text string) bool {
 
 func (st *Statement) guardInPostgreSQL(ctx context.Context) error {
 	s := st.session
-	if status := s.conn.Status(); status != Idle && (status != Unknown || s.begunByHand != 0) {
+	if s.mayBeInTransaction() {
 		// The end of a savepoint restores the access mode.
 		if err := s.conn.Exec(ctx, guardSavepoint); err == nil {
 			return s.conn.Exec(ctx, "SET LOCAL transaction_read_only = on")

@@ -53,6 +53,12 @@ type Session struct {
 	running []*Statement
 	entered []*scope.Scope // have the XID that was told, or writes in the open local transaction
 
+	proxyReads string // what the proxy has announced as readsParameter, or unsure
+	toldReads  string // the connection's value of that, or unsure
+
+	marked      string // see mark
+	mayLoseMark bool   // whether a local transaction has set that, so that a rollback takes it back
+
 	server       string     // the kind of a direct connection's server, once it was asked
 	begunByHand  scope.Tick // when a local transaction that Status does not show may have begun, or zero
 	mayBeAborted bool       // see endAborted
@@ -83,7 +89,11 @@ type transaction struct {
 // New returns the session of a connection that has not been told an XID.
 func New(conn Conn) *Session {
 	proxy, _ := conn.Parameter("accede.proxy")
-	return &Session{conn: conn, isDirect: proxy != "on", chore: make(chan struct{}, 1)}
+	reads, isShown := conn.Parameter(readsParameter)
+	if !isShown {
+		reads = unsure
+	}
+	return &Session{conn: conn, isDirect: proxy != "on", proxyReads: reads, toldReads: wait, chore: make(chan struct{}, 1)}
 }
 
 // Bind tells the proxy the scope of ctx now, and keeps that scope for statements that have none.
@@ -113,7 +123,7 @@ func (s *Session) bind(ctx context.Context) error {
 	s.bound = own
 	if s.tx == nil && s.status != Unknown {
 		s.turnTo(own)
-		return s.tell(ctx, own.Setting())
+		return s.tell(ctx, own, own.Setting())
 	}
 	if err := s.enter(ctx, own); err != nil || s.tx == nil {
 		return err
@@ -130,7 +140,7 @@ func (s *Session) Expose(acquirer *scope.Scope) error {
 	defer s.mu.Unlock()
 	target := s.route(nil)
 	// Not under Local: a transaction may have begun since, and its writes would become permanent.
-	if s.tx == nil && s.bound == nil && acquirer != scope.Local {
+	if s.tx == nil && s.bound == nil && !acquirer.Is(scope.Local) {
 		target = acquirer.UnlessLost()
 	}
 	if s.tx == nil {
@@ -172,6 +182,11 @@ func (s *Session) Release() {
 	s.leaveAll()
 }
 
+func (s *Session) mayBeInTransaction() bool {
+	status := s.conn.Status()
+	return status != Idle && (status != Unknown || s.begunByHand != 0)
+}
+
 func (s *Session) forgetTransaction() {
 	if s.tx != nil {
 		s.tx.locals.Remove(s.tx.began)
@@ -191,7 +206,7 @@ func ownScope(ctx context.Context) *scope.Scope { return scope.From(ctx).UnlessL
 // route returns the scope in which a statement runs, given that of its context.
 func (s *Session) route(own *scope.Scope) *scope.Scope {
 	switch {
-	case own.HasXID() || own == scope.Local:
+	case own.HasXID() || own.Is(scope.Local):
 		return own
 	case s.tx == nil:
 		if own == nil || (own.IsLocal() && s.bound.IsLive()) {
@@ -228,7 +243,7 @@ func (s *Session) enter(ctx context.Context, target *scope.Scope) error {
 	}
 	err := check(ctx, s, setting)
 	if err == nil {
-		err = s.tell(ctx, setting)
+		err = s.tell(ctx, target, setting)
 	}
 	if isLive && !slices.Contains(s.entered, target) {
 		if err != nil {
@@ -240,7 +255,17 @@ func (s *Session) enter(ctx context.Context, target *scope.Scope) error {
 	return err
 }
 
-func (s *Session) tell(ctx context.Context, setting string) error {
+func (s *Session) tell(ctx context.Context, target *scope.Scope, setting string) error {
+	if err := s.mark(ctx, setting); err != nil {
+		return &TellError{err}
+	}
+	if err := s.tellXID(ctx, setting); err != nil {
+		return err
+	}
+	return s.tellReads(ctx, target)
+}
+
+func (s *Session) tellXID(ctx context.Context, setting string) error {
 	if s.told == setting && !s.isStale {
 		return nil
 	}
@@ -269,7 +294,7 @@ func (s *Session) set(ctx context.Context, setting string) (err error) {
 		err = s.conn.Exec(ctx, "SET accede.xid = '"+setting+"'")
 	}
 	if err == nil {
-		s.told, s.isStale = setting, false
+		s.told, s.toldReads, s.isStale = setting, wait, false
 	} else if !s.isMySQL || SQLState(err) != Refused || s.isStale {
 		s.told = unsure
 	}

@@ -83,6 +83,9 @@ func (st *Statement) join(ctx context.Context, text string) error {
 	if err := s.enter(ctx, st.scope); err != nil {
 		return err
 	}
+	if err := st.findReads(ctx); err != nil {
+		return err
+	}
 	if s.tx != nil {
 		s.tx.serve(st.scope)
 	}
@@ -146,6 +149,9 @@ func (st *Statement) record(err error) {
 	s := st.session
 	if err != nil && st.attempt != nil && st.began < st.attempt.Began {
 		st.attempt.Enclosed.Store(true)
+	}
+	if s.mayLoseMark && slices.ContainsFunc(st.parts, kind.controlsTransaction) {
+		s.marked = unsure
 	}
 	s.readAnnouncement()
 	if !st.isPreparing {

@@ -19,7 +19,10 @@ var (
 
 func defineActions(actions *accede.Actions) {
 	book := accede.Action[any, string]{
-		Run: func(_ context.Context, call *accede.Call, input any) (result string, err error) {
+		Run: func(ctx context.Context, call *accede.Call, input any) (result string, err error) {
+			if input == "balance" {
+				return balance(ctx)
+			}
 			err = report("run", call, input, nil, &result)
 			return result, err
 		},

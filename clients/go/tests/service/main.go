@@ -48,6 +48,11 @@ func save(ctx context.Context, id string) error {
 	})
 }
 
+func balance(ctx context.Context) (amount string, err error) {
+	err = db.QueryRowContext(ctx, "SELECT balance FROM account WHERE id = 'ann'").Scan(&amount)
+	return amount, err
+}
+
 func post(ctx context.Context, url string, body []byte) error {
 	request, err := http.NewRequestWithContext(ctx, http.MethodPost, url, bytes.NewReader(body))
 	if err != nil {
@@ -152,7 +157,7 @@ func main() {
 	for path, handle := range map[string]func(http.ResponseWriter, *http.Request) error{
 		"/take": take, "/order": order, "/hook": hook, "/stream": stream, "/run": runSteps,
 	} {
-		routes.HandleFunc("POST "+path, func(w http.ResponseWriter, r *http.Request) {
+		routes.HandleFunc(path, func(w http.ResponseWriter, r *http.Request) {
 			if err := handle(w, r); err != nil {
 				http.Error(w, err.Error(), http.StatusInternalServerError)
 			}

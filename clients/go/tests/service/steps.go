@@ -138,6 +138,9 @@ func (r *run) step(ctx context.Context, name string, args []any) error {
 		return post(ctx, args[0].(string), body)
 	case "outcome":
 		return r.outcome(ctx, args[0].(string))
+	case "balance":
+		amount, err := balance(ctx)
+		return r.note(&amount, err)
 	case "add":
 		_, err := db.ExecContext(ctx, "UPDATE account SET balance = balance + $1 WHERE id = $2", int(args[1].(float64)), args[0])
 		return err
