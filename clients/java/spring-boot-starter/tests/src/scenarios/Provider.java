@@ -12,6 +12,7 @@ import java.net.http.HttpResponse;
 import java.time.Duration;
 import java.util.HashMap;
 import java.util.Map;
+import org.springframework.jdbc.core.JdbcTemplate;
 import org.springframework.stereotype.Component;
 import tools.jackson.databind.json.JsonMapper;
 
@@ -24,9 +25,11 @@ class Provider {
     private final HttpClient http = HttpClient.newBuilder().version(HttpClient.Version.HTTP_1_1).build();
     private final Map<String, DefinedAction<Object, String, Exception>> defined = new HashMap<>();
     private final JsonMapper json;
+    private final JdbcTemplate jdbc;
 
-    Provider(Actions actions, JsonMapper json) {
+    Provider(Actions actions, JsonMapper json, JdbcTemplate jdbc) {
         this.json = json;
+        this.jdbc = jdbc;
         DefinedAction.Handler<Object> confirm = (call, input) -> report("confirm", call, input);
         add(actions.define("pay", Object.class, String.class).confirm(confirm));
         add(actions.define("book", Object.class, String.class));
@@ -37,9 +40,13 @@ class Provider {
         return defined.get(name);
     }
 
+    String balance() {
+        return jdbc.queryForObject("SELECT balance FROM account WHERE id = 'ann'", String.class);
+    }
+
     private void add(DefinedAction.Builder<Object, String> builder) {
         var action = builder.cancel((call, input) -> report("cancel", call, input))
-                .run((call, input) -> report("run", call, input));
+                .run((call, input) -> "balance".equals(input) ? balance() : report("run", call, input));
         defined.put(action.name(), action);
     }
 

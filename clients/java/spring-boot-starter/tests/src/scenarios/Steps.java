@@ -26,8 +26,8 @@ import org.springframework.http.ResponseEntity;
 import org.springframework.jdbc.core.ConnectionCallback;
 import org.springframework.jdbc.core.JdbcTemplate;
 import org.springframework.transaction.support.TransactionTemplate;
-import org.springframework.web.bind.annotation.PostMapping;
 import org.springframework.web.bind.annotation.RequestBody;
+import org.springframework.web.bind.annotation.RequestMapping;
 import org.springframework.web.bind.annotation.RestController;
 import org.springframework.web.client.RestClient;
 
@@ -56,7 +56,7 @@ class Steps {
         this.provider = provider;
     }
 
-    @PostMapping("/run")
+    @RequestMapping("/run")
     ResponseEntity<Map<String, ?>> run(@RequestBody byte[] body, HttpServletRequest request) {
         var run = new Run(SignedRequest.of(request::getHeader, body));
         try {
@@ -108,6 +108,7 @@ class Steps {
             switch ((String) step.get(0)) {
                 case "write" -> entries.save(new Entry(id));
                 case "add" -> jdbc.update("UPDATE account SET balance = balance + ? WHERE id = ?", step.get(2), id);
+                case "balance" -> notes.add(provider.balance());
                 case "count" -> notes.add(String.valueOf(entries.countById(id)));
                 case "pending" -> leaveOpen(id);
                 case "publish" -> inTransaction(db -> Messages.publish(db, Message.text("entry.saved", id)));

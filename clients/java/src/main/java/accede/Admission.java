@@ -31,7 +31,8 @@ record Admission(boolean isStrict, boolean isLocalByDefault, Accede client) {
                     + Xid.HEADER + "; nothing was done. Make the call inside a transaction, with a client that sends"
                     + " the header");
         }
-        return isLocalByDefault && !Headers.hasNoContext(headers) ? Scope.ofRequest(null, null, client) : Scope.NONE;
+        boolean isLocal = isLocalByDefault && !Headers.hasNoContext(headers);
+        return isLocal ? Scope.ofOrdinaryRequest(client, isSafeMethod) : Scope.NONE;
     }
 
     /** Returns the text that replaces a successful response. */

@@ -154,6 +154,7 @@ final class Checkout implements PendingWork {
         try {
             proxy.tell(current.xid == null ? valueWithoutXid(current)
                     : isOpen ? current.xid.toString() : ProxySession.CLOSED);
+            proxy.tellReads(current.readsWait());
         } catch (SQLException refused) {
             // The local transaction holds writes of the previous scope, and so stays that scope's work.
             if (current != scope) {

@@ -119,7 +119,9 @@ public final class DefinedAction<I, R, E extends Exception> {
     String handle(Call call, String json) throws Exception {
         I input = Payload.read(json, inputType, actions.client);
         if (call.phase == Call.Phase.RUN) {
-            return encodeResult(run(call, input)).json();
+            // A saga's step arrives outside the transaction that waits for it.
+            Scope undecided = Scope.borrowing(call.xid(), null);
+            return encodeResult(XidContext.in(undecided, () -> run(call, input))).json();
         }
         XidContext.local(() -> (call.phase == Call.Phase.CONFIRM ? confirm : cancel).handle(call, input));
         return null;

@@ -15,6 +15,9 @@ import org.postgresql.core.TransactionState;
 final class PostgreSqlSession implements ProxySession {
     /** The value that the proxy was last told, by physical connection. A new connection has none. */
     private static final Map<BaseConnection, String> TOLD = Collections.synchronizedMap(new WeakHashMap<>());
+    /** The same for {@code accede.reads}, which the login and each {@code SET accede.xid} set to {@link #WAIT}. */
+    private static final Map<BaseConnection, String> TOLD_READS = Collections.synchronizedMap(new WeakHashMap<>());
+    private static final String WAIT = "wait";
 
     /**
      * Plain JDBC would send BEGIN first if auto-commit is off, after which the application could no longer set the
@@ -44,6 +47,18 @@ final class PostgreSqlSession implements ProxySession {
             TOLD.put(physical, UNKNOWN);
             send("SET accede.xid = '" + value + "'");
             TOLD.put(physical, isProxied() || !isInTransaction() ? value : UNKNOWN);
+            TOLD_READS.remove(physical);
+        }
+    }
+
+    @Override
+    public void tellReads(boolean wait) throws SQLException {
+        String value = wait ? WAIT : "nowait";
+        boolean isAnnounced = WAIT.equals(physical.getParameterStatus("accede.reads"));
+        if (isAnnounced && !value.equals(TOLD_READS.getOrDefault(physical, WAIT))) {
+            TOLD_READS.put(physical, UNKNOWN);
+            send("SET accede.reads = '" + value + "'");
+            TOLD_READS.put(physical, value);
         }
     }
 

@@ -57,6 +57,10 @@ interface ProxySession {
     /** Sets {@code accede.xid}, unless the proxy already has that value. */
     void tell(String value) throws SQLException;
 
+    /** Sets {@code accede.reads} until the next XID, if the proxy has {@code --reads wait}. */
+    default void tellReads(boolean wait) throws SQLException {
+    }
+
     boolean hasBeenTold(String value);
 
     boolean isProxied();

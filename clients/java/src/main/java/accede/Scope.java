@@ -34,6 +34,10 @@ final class Scope {
     private final List<Runnable> endListeners = new ArrayList<>();
     /** The calls that may write, until their responses say whether they have. */
     private final Set<Object> unansweredCalls = new HashSet<>();
+    /** The transaction that a local scope has stepped out of, or null. */
+    private Scope enclosing;
+    /** Whether this is local only by default, for a method such as GET. */
+    private boolean isSafeRequest;
     private boolean hasWritten;
     private volatile boolean hasConflict;
     private volatile List<OrmSessions.Session> changedEarlier = List.of();
@@ -60,6 +64,12 @@ final class Scope {
         return scope;
     }
 
+    static Scope ofOrdinaryRequest(Accede client, boolean isSafeMethod) {
+        Scope scope = ofRequest(null, null, client);
+        scope.isSafeRequest = isSafeMethod;
+        return scope;
+    }
+
     /** Returns a scope for {@link XidContext#with}, which closes only under the switch of {@link Checks}. */
     static Scope borrowing(Xid xid, Accede client) {
         return new Scope(xid, null, client, false);
@@ -69,13 +79,28 @@ final class Scope {
         return Optional.ofNullable(deadline).map(end -> Duration.ofNanos(end - System.nanoTime()));
     }
 
+    /** Returns the scope for {@link XidContext#local} inside this one. */
+    Scope local() {
+        if (xid == null) {
+            return enclosing == null ? LOCAL : this;
+        }
+        var scope = new Scope(null, null, null, false);
+        scope.enclosing = this;
+        return scope;
+    }
+
+    /** Whether reads may wait for undecided writers. Inside a transaction, local ones would wait for their own XID. */
+    boolean readsWait() {
+        return enclosing == null ? !isSafeRequest : enclosing.isFinished && !enclosing.isRequestRunning;
+    }
+
     boolean isLocal() {
         return xid == null && this != NONE;
     }
 
     /** Whether this is the scope of an ordinary request that is over, and so stands for {@link #NONE}. */
     boolean hasLapsed() {
-        return isLocal() && this != LOCAL && !isRequestRunning;
+        return isLocal() && this != LOCAL && enclosing == null && !isRequestRunning;
     }
 
     /** Whether a request under an XID is still being handled, even if its response has been released. */

@@ -81,7 +81,7 @@ public final class XidContext {
      * waits for rows that are undecided. The caller's transaction resumes afterward.
      */
     public static <T, E extends Exception> T local(Work<T, E> work) throws E {
-        return in(Scope.LOCAL, work);
+        return in(scope().local(), work);
     }
 
     /** Runs an action whose writes belong to no global transaction. */
