@@ -52,7 +52,7 @@ def main() -> None:
     parser.add_argument("--rush", action="store_true", help="send 100 orders to two replicas")
     parser.add_argument("command", nargs=argparse.REMAINDER, help="starts the service")
     arguments = parser.parse_args()
-    for module in _MODULES:
+    for module in ["reads", *_MODULES] if arguments.mode == "held" else _MODULES:
         importlib.import_module(module)
     with ExitStack() as exits:
         home = Path(exits.enter_context(tempfile.TemporaryDirectory(prefix="accede-scenarios-")))

@@ -3,29 +3,17 @@
 from __future__ import annotations
 
 from provider import Event
-from vocabulary import FAIL, REQUESTED, catch, same, scenario, transaction
-from world import Step, World
+from vocabulary import FAIL, REQUESTED, book, catch, saga, same, scenario, transaction
+from world import World
 
 _STEP_FAILED = "RolledBackError:STEP_FAILED"
-
-
-def _book(
-    label: str, after: list[str] | None = None, attempts: int = 3, forward: bool = False
-) -> dict[str, object]:
-    return {"label": label, "after": after, "attempts": attempts, "forward": forward}
-
-
-def _saga(*steps: dict[str, object]) -> Step:
-    return ["saga", list(steps)]
 
 
 @scenario
 def a_saga_passes_its_results_on_and_commits(world: World) -> None:
     world.provider.reactions["run"] = lambda event: f"{event.input} 1"
-    saga = _saga(
-        _book("car"), _book("room", after=[]), _book("mail", after=["book#room", "book#car"])
-    )
-    same(world.run(saga), ["car 1", "room 1", "mail 1"])
+    plan = saga(book("car"), book("room", after=[]), book("mail", after=["book#room", "book#car"]))
+    same(world.run(plan), ["car 1", "room 1", "mail 1"])
     same(world.provider.events[-1].results, {"book#car": "car 1", "book#room": "room 1"})
     same(world.ending(), "COMMITTED")
 
@@ -33,7 +21,7 @@ def a_saga_passes_its_results_on_and_commits(world: World) -> None:
 @scenario
 def a_refused_step_cancels_the_saga_in_reverse_order(world: World) -> None:
     world.provider.reactions["run"] = lambda event: 410 if event.input == "mail" else "done"
-    same(world.run(_saga(_book("car"), _book("room"), _book("mail"))), [_STEP_FAILED])
+    same(world.run(saga(book("car"), book("room"), book("mail"))), [_STEP_FAILED])
     world.ending()
     same(world.provider.cancels(), [("mail", None), ("room", "done"), ("car", "done")])
 
@@ -44,39 +32,39 @@ def a_failing_step_is_canceled_after_its_attempts_or_retried_forward(world: Worl
         return "done" if event in world.provider.events else 500
 
     world.provider.reactions["run"] = fail_once
-    same(world.run(_saga(_book("car", attempts=1))), [_STEP_FAILED])
+    same(world.run(saga(book("car", attempts=1))), [_STEP_FAILED])
     world.ending()
-    same(world.run(_saga(_book("car", forward=True))), ["done"])
+    same(world.run(saga(book("car", forward=True))), ["done"])
     same(world.provider.handlers(), ["run", "cancel", "run", "run"])
 
 
 @scenario
 def a_saga_inside_a_transaction_follows_its_decision(world: World) -> None:
-    same(world.run(transaction(_saga(_book("car")), FAIL)), ["done", "failed"])
+    same(world.run(transaction(saga(book("car")), FAIL)), ["done", "failed"])
     world.ending()
     same(world.provider.handlers(), ["run", "cancel"])
 
 
 @scenario
 def a_failed_saga_prevents_the_commit_even_if_its_error_is_caught(world: World) -> None:
-    same(world.run(transaction(catch(_saga()))), ["ActionError", REQUESTED])
+    same(world.run(transaction(catch(saga()))), ["ActionError", REQUESTED])
     world.provider.reactions["run"] = lambda event: 410
-    same(world.run(transaction(catch(_saga(_book("car")))))[0], _STEP_FAILED)
+    same(world.run(transaction(catch(saga(book("car")))))[0], _STEP_FAILED)
     same(world.ending(), "ROLLED_BACK")
 
 
 @scenario
 def a_bad_plan_runs_nothing(world: World) -> None:
-    for saga in (
-        _saga(),
-        _saga(_book("car"), _book("car")),
-        _saga(_book("car", after=["book#room"]), _book("room")),
+    for plan in (
+        saga(),
+        saga(book("car"), book("car")),
+        saga(book("car", after=["book#room"]), book("room")),
     ):
-        same((saga, world.run(saga)), (saga, ["ActionError"]))
+        same((plan, world.run(plan)), (plan, ["ActionError"]))
     same(world.provider.events, [])
 
 
 @scenario
 def a_lost_response_does_not_repeat_the_saga(world: World) -> None:
     world.network.lose_next_response("Transactions/StartSaga")
-    same((world.run(_saga(_book("car"))), world.provider.handlers()), (["done"], ["run"]))
+    same((world.run(saga(book("car"))), world.provider.handlers()), (["done"], ["run"]))

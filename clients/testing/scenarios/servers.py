@@ -42,6 +42,8 @@ class Servers:
         listen = ["--listen", f"127.0.0.1:{port}", "--http-listen", f"127.0.0.1:{http}"]
         # On a busy machine, the last order of a rush waits longer than the default allows.
         flags = ["--mode", self.mode, "--lock-wait", "30s", *listen]
+        if self.mode == "held":
+            flags += ["--reads", "wait"]
         self._start("proxy", [self._daemon, "proxy", owner, *flags])
         until("the proxy", lambda: web.get(f"http://127.0.0.1:{http}/readyz") == 200)
         database = urlsplit(owner)._replace(netloc=f"app:secret@127.0.0.1:{port}").geturl()

@@ -43,6 +43,16 @@ def keyed(key: str, *steps: Step, request: object = "tea", result: str = "first"
     return ["keyed", key, request, result, list(steps)]
 
 
+def book(
+    label: str, after: list[str] | None = None, attempts: int = 3, forward: bool = False
+) -> dict[str, object]:
+    return {"label": label, "after": after, "attempts": attempts, "forward": forward}
+
+
+def saga(*steps: dict[str, object]) -> Step:
+    return ["saga", list(steps)]
+
+
 def conflict_once(world: World) -> Step:
     """A statement that meets a serialization failure the first time only."""
     world.servers.sql("SELECT setval('attempt', 1, false)")

@@ -9,6 +9,7 @@ import uuid
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
+from functools import partial
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from urllib.parse import urlsplit
 
@@ -38,7 +39,8 @@ def json_response(value: object, status: int = 200) -> Response:
     return Response(status, json.dumps(value).encode(), headers=headers)
 
 
-def post(
+def send(
+    method: str,
     url: str,
     body: bytes = b"",
     headers: Mapping[str, str] | None = None,
@@ -50,7 +52,7 @@ def post(
     try:
         target = parts._replace(scheme="", netloc="").geturl()
         connection.request(
-            "POST", target, body, {"content-type": "application/json", **(headers or {})}
+            method, target, body, {"content-type": "application/json", **(headers or {})}
         )
         response = connection.getresponse()
         on_head()
@@ -60,6 +62,9 @@ def post(
             return Response(response.status, b"", False)
     finally:
         connection.close()
+
+
+post = partial(send, "POST")
 
 
 def get(url: str) -> int:
