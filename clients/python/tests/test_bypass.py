@@ -35,10 +35,18 @@ OWN_WRITES = {
     "postgresql": [
         f"EXPLAIN ANALYZE {ADD}",
         "SELECT 1 INTO copied",
+        "EXPLAIN ANALYZE SELECT 1 INTO copied",
         f"/* /* */ SHOW */ {ADD}",
         "EXECUTE adding",
     ],
-    "mysql": ["SET @n = add_visit()", f"/*! {ADD} */", f"COMMIT; {ADD}", "DO add_visit()"],
+    "mysql": [
+        "SET @n = add_visit()",
+        f"/*! {ADD} */",
+        f"COMMIT; {ADD}",
+        "DO add_visit()",
+        "SET @n = add_visit(), `autocommit` = 1",
+        "SET STATEMENT tx_read_only = 0 FOR SELECT add_visit()",
+    ],
 }
 SCRIPTS = [
     "SELECT 1; SELECT add_visit()",
@@ -201,3 +209,11 @@ def test_the_checks_refuse_a_read_unless_the_server_is_read_only(driver, url, se
         with refused(DBAPIError), accede.transaction("test"):
             writable.execute(text(READ))
     engine.dispose()
+
+
+def test_a_standby_gets_no_setting_and_no_write_in_case_it_was_just_promoted(monkeypatch):
+    monkeypatch.setattr("accede._connection.Link.is_standby", True)
+    with connect(HELD_DIRECT_URL) as connection, accede.use_xid(XID):
+        assert connection.execute("SELECT current_setting('accede.xid', true)").fetchone() != (XID,)
+        with refused(psycopg.errors.FeatureNotSupported):
+            connection.execute(ADD)

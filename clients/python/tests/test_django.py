@@ -277,6 +277,8 @@ def test_atomic_cannot_lose_its_writes_to_an_error_that_is_caught_inside(alias):
 
     lost = pytest.raises(accede.RolledBackError, match="caught inside atomic")
     with lost, accede.transaction("test"), atomic(alias):
+        with atomic(alias):
+            set_rollback(True, alias)
         create(unique(), alias)
         with suppress(IntegrityError):
             add_duplicate()
@@ -284,7 +286,7 @@ def test_atomic_cannot_lose_its_writes_to_an_error_that_is_caught_inside(alias):
         add_duplicate()
     with accede.transaction("on purpose"), atomic(alias):
         create(unique(), alias)
-        with suppress(IntegrityError), atomic(alias):
+        with suppress(IntegrityError):
             add_duplicate()
         set_rollback(True, alias)
 

@@ -27,6 +27,8 @@ from support import (
 
 import accede.asyncpg
 import accede.psycopg
+from accede._context import current_scope
+from accede._drivers import hook
 
 POOL = {"min_size": 2, "kwargs": {"options": REQUIRED}, "open": False}
 ADD = "INSERT INTO customer (email) VALUES ($1) RETURNING id"
@@ -252,3 +254,27 @@ def test_the_open_write_of_a_lost_asyncpg_connection_is_pending():
     asyncio.run(main(is_lost=False))
     with pytest.raises(accede.RolledBackError, match="broke"):
         asyncio.run(main(is_lost=True))
+
+
+def test_the_reset_of_an_asyncpg_pool_does_not_repeat_a_conflict(all_checks):
+    @accede.transaction("test")
+    async def main():
+        async with accede.asyncpg.install(await asyncpg.create_pool(PROXY_URL, min_size=1)) as pool:
+            with suppress(asyncpg.SerializationError):
+                await pool.execute(CONFLICT)
+
+    with pytest.raises(accede.RolledBackError, match="conflict"):
+        asyncio.run(main())
+
+
+@pytest.mark.parametrize("rest", ["", "; DELETE FROM note"])
+def test_a_lost_connection_counts_as_a_write_unless_it_ran_one_select(rest):
+    with rolled_back(), closing(connect(autocommit=True)) as connection:
+        with pytest.raises(psycopg.OperationalError):
+            connection.execute(f"SELECT pg_terminate_backend(pg_backend_pid()){rest}")
+        assert current_scope().may_have_written == bool(rest)
+
+
+def test_an_unknown_driver_is_refused_by_name():
+    with pytest.raises(ValueError, match="pgdb cannot be hooked"):
+        hook(type("Connection", (), {"__module__": "pgdb"})())

@@ -9,7 +9,7 @@ from contextlib import suppress
 import grpc
 import pytest
 from grpc import StatusCode, aio
-from support import XID, connect, emails, insert, rolled_back, unique
+from support import XID, connect, emails, insert, rolled_back, unique, wait_for
 
 import accede.grpc
 from accede._context import current_scope
@@ -38,10 +38,12 @@ def act(request, context):
             context.set_code(StatusCode.NOT_FOUND)
     if argument == "abort":
         return context.abort(StatusCode.NOT_FOUND, "own")
-    if action == "write-then":
+    if action in ("write-then", "write-raise"):
         current_scope().has_written = True
-    if action in ("code", "write-then"):
+    if action in ("code", "write-then", "write-raise"):
         context.set_code(StatusCode[argument])
+    if action == "write-raise":
+        raise RuntimeError("asked to fail")
     return str(accede.current_xid()).encode()
 
 
@@ -199,6 +201,8 @@ def test_a_server_error_after_a_write_rolls_back(call):
     for joined, text, code, written, outcome in [
         (xid, "code UNAVAILABLE", "UNAVAILABLE", "0", "active"),
         (xid, "write-then NOT_FOUND", "NOT_FOUND", "1", "active"),
+        (xid, "write-raise NOT_FOUND", "NOT_FOUND", "1", "active"),
+        (XID, "write-then RESOURCE_EXHAUSTED", "ABORTED", "1", "active"),
         (XID, "write-then UNAVAILABLE", "ABORTED", "1", "active"),
         (xid, "write-then UNAVAILABLE", "UNAVAILABLE", "1", "rolled back"),
     ]:
@@ -208,12 +212,35 @@ def test_a_server_error_after_a_write_rolls_back(call):
         assert (raised.value.code().name, accede.outcome(xid)) == (code, outcome)
 
 
+def test_a_caller_may_leave_a_stream_that_has_written(monkeypatch):
+    def stream(request, context):
+        scopes.append(current_scope())
+        scopes[0].has_written = True
+        while True:
+            yield b"progress"
+
+    scopes, rollbacks = [], []
+    # A rollback's own thread would race with the commit.
+    monkeypatch.setattr("accede._response.in_thread", rollbacks.append)
+    interceptors = [accede.grpc.ServerInterceptor()]
+    server = grpc.server(ThreadPoolExecutor(1), handlers(lambda kind: stream), interceptors)
+    port = server.add_insecure_port("127.0.0.1:0")
+    server.start()
+    with grpc.insecure_channel(f"127.0.0.1:{port}", OPTIONS) as plain, accede.transaction("test"):
+        responses = accede.grpc.install(plain, strict=False).unary_stream("/test/unary_stream")(b"")
+        next(responses)
+        responses.cancel()
+        wait_for(lambda: scopes[0].is_over)
+    server.stop(None).wait()
+    assert not rollbacks
+
+
 def test_a_caller_has_written_if_its_call_has(call):
     for text, has_written in [("", False), ("write-then OK", True)]:
         with accede.transaction("test"):
             scope = current_scope()
             call("unary_unary", text, strict=False)
-        assert scope.has_written == has_written
+        assert scope.may_have_written == has_written
 
 
 def test_a_strict_client_sends_nothing_from_a_finished_scope(call):

@@ -29,6 +29,7 @@ import accede.asgi
 import accede.httpx
 import accede.requests
 import accede.wsgi
+from accede._context import current_scope
 
 HEADER, DEADLINE = "x-accede-xid", "x-accede-deadline-ms"
 
@@ -436,3 +437,15 @@ def test_replacing_the_hooks_of_other_clients_keeps_the_xid(recorder):
         session.post(url)
         asyncio.run(post_with_aiohttp())
     assert [headers[HEADER] for headers in arrived] == [XID, XID]
+
+
+@pytest.mark.parametrize("post", STRICT)
+def test_a_lenient_call_counts_as_a_write_until_its_response_denies_that(post):
+    def respond(*request):
+        in_flight.append(scope.may_have_written)
+        return 200, {"x-accede-written": "0"}, {}
+
+    with http_server(respond) as url, accede.transaction("test"):
+        scope, in_flight = current_scope(), []
+        swallow(post, url, strict=False)
+    assert (in_flight, scope.may_have_written) == ([True], False)

@@ -7,6 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import asynccontextmanager, closing
 from functools import partial
 
+import anyio.to_thread
 import asyncpg
 import django_project  # noqa: F401
 import psycopg_pool
@@ -25,6 +26,7 @@ from support import (
     wait_for,
 )
 
+import accede.asgi
 import accede.asyncpg
 import accede.psycopg
 from accede import _checks, _pool_queue
@@ -235,3 +237,27 @@ def test_failed_discarded_and_abandoned_checkouts_free_their_places():
             await pool.release(kept)
 
     asyncio.run(main())
+
+
+def test_waiters_leave_the_threads_of_anyio_to_admitted_requests():
+    @accede.asgi.XidMiddleware
+    @accede.transaction("test")
+    async def app(*request):
+        connection = await anyio.to_thread.run_sync(engine.connect)
+        await waiter
+        await anyio.to_thread.run_sync(connection.close)
+
+    async def main():
+        nonlocal waiter
+        waiter = asyncio.create_task(
+            asyncio.to_thread(wait_for, lambda: engine.pool._accede_gate._queue.waiting)
+        )
+        limiter = anyio.to_thread.current_default_thread_limiter()
+        limiter.total_tokens = 1
+        request = {"type": "http", "method": "POST", "headers": []}
+        await asyncio.gather(*(app(request, None, None) for _ in range(ORDERS)))
+        assert limiter.total_tokens == 1
+
+    engine, waiter = make_engine("psycopg", size=SIZE), None
+    asyncio.run(main())
+    engine.dispose()

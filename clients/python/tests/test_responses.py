@@ -15,6 +15,7 @@ from django.http import HttpResponse, StreamingHttpResponse
 from fastapi import BackgroundTasks, Depends, FastAPI
 from fastapi.responses import Response, StreamingResponse
 from sqlmodel import Field, Session, SQLModel, create_engine
+from starlette.requests import ClientDisconnect
 from support import (
     PROXY_URL,
     XID,
@@ -371,7 +372,12 @@ def test_an_uncaught_error_does_not_hide_rollback_only(client):
 
 @pytest.mark.parametrize(
     ("status", "kind", "fault"),
-    [(503, "text/plain", int), (404, "text/plain", fail), (200, "text/event-stream", fail)],
+    [
+        (503, "text/plain", int),
+        (429, "text/plain", int),
+        (404, "text/plain", fail),
+        (200, "text/event-stream", fail),
+    ],
 )
 def test_a_failure_after_a_write_rolls_back_first(serve, client, status, kind, fault):
     def body():
@@ -383,6 +389,22 @@ def test_a_failure_after_a_write_rolls_back_first(serve, client, status, kind, f
     with suppress(httpx.TransportError):
         client.post(url, headers={"x-accede-xid": xid, "connection": "close"})
     assert accede.outcome(xid) is accede.Outcome.ROLLED_BACK
+
+
+def test_a_caller_may_leave_a_stream_that_has_written():
+    async def app(*connection):
+        accede.after_commit(int)
+        await StreamingResponse(["first"], media_type="text/event-stream")(*connection)
+
+    async def send(message):
+        if "body" in message:
+            raise BrokenPipeError
+
+    with called() as headers:
+        request = {"type": "http", "method": "POST", "asgi": {"spec_version": "2.4"}}
+        request["headers"] = httpx.Headers(headers).raw
+        with pytest.raises(ClientDisconnect):
+            asyncio.run(accede.asgi.XidMiddleware(app)(request, None, send))
 
 
 def test_a_forwarded_mark_of_a_write_is_replaced(serve, client):

@@ -354,3 +354,20 @@ def test_a_scope_has_written_only_once_it_has_committed_rows(engine, prefix):
         assert not current_scope().has_written
         add(connection, f"{prefix}alone")
         assert current_scope().has_written
+
+
+@partial(on_every_driver, drivers=("psycopg", "asyncpg"))
+def test_a_block_cannot_lose_a_flush_to_an_error_that_is_caught_inside(engine, prefix):
+    def run(*addresses, rolls_back=False):
+        with accede.transaction("test"), Session(engine) as session, session.begin():
+            for email in addresses:
+                session.add(Customer(email=email))
+                with suppress(IntegrityError):
+                    session.flush()
+            if rolls_back:
+                session.rollback()
+
+    with pytest.raises(accede.RolledBackError, match="caught inside session"):
+        run(prefix, "c20")
+    run("c20")
+    run(prefix, "c20", rolls_back=True)

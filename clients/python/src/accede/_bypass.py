@@ -27,7 +27,10 @@ _LIFTS_GUARD = re.compile(
     _FLAGS,
 )
 # A read-only transaction would allow these on temporary tables.
-_WRITE = re.compile(r"(INSERT|UPDATE|DELETE|MERGE|TRUNCATE|CALL|DO)\b", _FLAGS)
+_WRITE = re.compile(r"(INSERT|UPDATE|DELETE|MERGE|TRUNCATE)\b", _FLAGS)
+_PROCEDURE = re.compile(r"(CALL|DO)\b", _FLAGS)
+# This creates a table even in a read-only transaction.
+_EXPLAINED_CREATE = re.compile(r"EXPLAIN\b.*\bANALY[SZ]E\b.*\b(CREATE|INTO|EXECUTE)\b", _FLAGS)
 _RUNS_AT_COMMIT = re.compile(r"DECLARE\b.*\bWITH\s+HOLD\b", _FLAGS)
 
 _MYSQL_READ_ONLY = (
@@ -57,9 +60,14 @@ def guard_for(link: Link, statement: object) -> Guard | None:
     if not (link.is_direct and current_scope().xid):
         return None
     parts, is_nested = statements_of(statement), not link.autocommits()
-    if link.parameter("in_hot_standby") == "on" or (parts and all(map(_CONTROL.match, parts))):
+    # A standby may have been promoted since its last result.
+    if link.is_standby and not any(map(_WRITE.match, parts)):
         return None
-    refused = [_WRITE, _LIFTS_GUARD, *([_RUNS_AT_COMMIT] if is_nested else [])]
+    if parts and all(map(_CONTROL.match, parts)):
+        return None
+    refused = [_WRITE, _PROCEDURE, _EXPLAINED_CREATE, _LIFTS_GUARD]
+    if is_nested:
+        refused.append(_RUNS_AT_COMMIT)
     if any(pattern.match(part) for pattern in refused for part in parts):
         raise refusal(link)
     _check_read(link, link.parameter("default_transaction_read_only") == "on")
@@ -106,7 +114,7 @@ class MySqlGuard:
 
     async def before(self, effects: list[Effect]) -> None:
         is_guarded = current_scope().xid is not None
-        if is_guarded and writes(effects):
+        if is_guarded and (writes(effects) or Effect.UNGUARDABLE_READ in effects):
             raise refusal(self._link)
         if is_guarded and (Effect.READ in effects or Effect.LOCK in effects):
             await self._open(effects)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping
 from contextlib import contextmanager
 from urllib.parse import urlsplit
 
@@ -157,8 +157,12 @@ def note_written(scope: Scope, written: str, may_write: bool = True) -> None:
         scope.has_written = True
 
 
-def note_no_response(method: object) -> None:
-    note_written(current_scope(), "", _may_write(method))
+def expect_response(method: object = "POST") -> Callable[[], None]:
+    """Counts an unsafe call as a write. Call the result once `note_written` has its response."""
+    scope, call = current_scope(), object()
+    if scope.xid and _may_write(method):
+        scope.unanswered_calls.add(call)
+    return lambda: scope.unanswered_calls.discard(call)
 
 
 @contextmanager
@@ -166,11 +170,9 @@ def sending(method: object, url: object, strict: bool) -> Iterator[None]:
     """Surrounds one request of any hooked client."""
     if not strict:
         note_lenient_request(method, url)
-    try:
-        yield
-    except BaseException:
-        note_no_response(method)
-        raise
+    note_answered = expect_response(method)
+    yield
+    note_answered()
 
 
 def heed_marks(method: object, url: object, status: int, headers: Mapping[str, str]) -> None:

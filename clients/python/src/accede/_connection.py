@@ -14,6 +14,7 @@ from weakref import WeakKeyDictionary
 from ._context import Scope, attempts, current_scope
 from ._enclosing import note_local_transaction
 from ._sql_errors import is_conflict, is_definite
+from ._sql_text import is_one_select
 from ._waiting import in_thread
 from ._work import Work
 
@@ -92,6 +93,15 @@ class Link:
         """Asks what the open local transaction has done."""
         return _DIRECT_QUESTION if self.is_direct else _QUESTION
 
+    @property
+    def is_standby(self) -> bool:
+        """PostgreSQL reports a promotion only with the result of the next statement."""
+        return self.is_direct and self.parameter("in_hot_standby") == "on"
+
+    def is_pool_reset(self, statement: object) -> bool:
+        """Whether a pool sends this by itself when it takes the connection back."""
+        return False
+
     def parameter(self, name: str) -> str | None:
         """What PostgreSQL or the proxy has last reported, without a round trip."""
         return None
@@ -127,7 +137,7 @@ class Link:
         return self._reads_can_wait and reads != self._told_reads
 
     def tell(self, setting: str, reads: str) -> Iterator[Query]:
-        if setting != self.told:
+        if setting != self.told and not self.is_standby:
             # If the hook is interrupted, the statement may or may not have arrived.
             self.told = None
             self._has_told_xid |= setting not in ("", "local")
@@ -138,7 +148,7 @@ class Link:
             yield Query(f"SET accede.reads = '{reads}'")
             self._told_reads = reads
 
-    def start(self) -> Iterator[Query]:
+    def start(self, statement: object) -> Iterator[Query]:
         scope, state, local = current_scope(), self.state(), self.local
         if local is None or (state is State.IDLE and not local.is_running):
             self._end(committed=False)
@@ -146,6 +156,7 @@ class Link:
             note_local_transaction(local, lambda it: it._state() is not State.IDLE)
         local.is_running = True
         local.statements += 1
+        local.only_statement = statement if local.statements == 1 else None
         # Before the setting is read: a scope that is finishing either sees this or refuses it.
         if not self.is_direct:
             local.join(scope)
@@ -166,7 +177,7 @@ class Link:
         if self.is_direct and self._has_told_xid:
             self.told = None
         if local := self.local:
-            local.is_running, local.found = True, None
+            local.is_running, local.found, local.only_statement = True, None, None
             local.commits = commits and self.state() is not State.FAILED
 
     def stop(self, error: BaseException | None) -> None:
@@ -210,6 +221,8 @@ class LocalTransaction(Work):
         self.has_just_failed = False
         """Not every driver knows a failed transaction from an open one."""
         self.statements = 0
+        self.only_statement: object = None
+        """Its text, while it consists of a single statement."""
         self.joined: str | None = None
         """The setting of the last statement that succeeded."""
         self._left_with_writes: set[str | None] = set()
@@ -235,12 +248,12 @@ class LocalTransaction(Work):
         if is_conflict(error):
             for scope in self._scopes_in(self._link.told):
                 scope.has_conflict = True
-        elif self.commits and not is_definite(error):
+        elif self.commits and not is_definite(error) and not is_one_select(self.only_statement):
             self.note_written(self._link.told)
 
     def end(self, committed: bool) -> None:
         self.notice_commit()
-        if committed:
+        if committed and not self._link.is_pool_reset(self.only_statement):
             for scope in self._scopes_in(self.joined):
                 scope.has_conflict = False
         super().end(committed)

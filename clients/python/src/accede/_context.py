@@ -59,6 +59,8 @@ class Scope:
     rollback_reason: str | None = None
     has_written: bool = False
     """It may have added work to its transaction, which a repeated request would add again."""
+    unanswered_calls: set[object] = field(default_factory=set)
+    """The calls that may write, and whose response has not arrived or never will."""
     has_conflict: bool = False
     """A conflict has rolled back a local transaction, and nothing has repeated that yet."""
     work: dict[Work, None] = field(default_factory=dict)
@@ -81,6 +83,10 @@ class Scope:
         A scope that is over has leaked here, into a detached task or a connection's next request.
         """
         return None if self.is_over else self.xid
+
+    @property
+    def may_have_written(self) -> bool:
+        return bool(self.unanswered_calls) or self.has_written
 
     def end(self) -> None:
         """Ends a transaction's or request's scope, including the `local` of `local_by_default`."""

@@ -24,8 +24,13 @@ def install(driver: Any) -> None:
     if driver not in links:
         if is_psycopg2:
             links[driver] = _Psycopg2Link(driver)
-        else:
+        elif hasattr(driver, "parameter_statuses"):
             links[driver] = _hook_instances(driver)
+        else:
+            raise ValueError(
+                f"the driver {driver.__class__.__module__} cannot be hooked; for PostgreSQL, use "
+                "psycopg, psycopg2, asyncpg or pg8000"
+            )
     if is_psycopg2 and not hasattr(driver.cursor_factory, "_accede_hooked"):
         driver.cursor_factory = _hooked(driver.cursor_factory or _psycopg2().cursor)
 
@@ -86,7 +91,7 @@ class DbApiLink(Link):
             if ending:
                 super().start_ending(commits=ending[1].upper() == "COMMIT")
             else:
-                self._send(self.start())
+                self._send(self.start(text))
             stays_open = not ending or ending[2] is not None
             self._has_begun = stays_open and not getattr(self._driver(), "autocommit", False)
             with self.guarded(text):

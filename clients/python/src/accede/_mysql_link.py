@@ -23,7 +23,12 @@ from ._sql_text import Effect, count_until_commit
 # These need no XID, and the proxy would refuse another one in the transaction that they end.
 _CONTROL = {Effect.BEGIN, Effect.COMMIT, Effect.ROLLBACK, Effect.LEAVE_SAVEPOINT}
 _AFTER_A_CONFLICT = {Effect.NONE, Effect.LEAVE_SAVEPOINT}
-_FOUND = {Effect.READ: Found.NOTHING, Effect.LOCK: Found.ROW_LOCKS, Effect.WRITE: Found.WRITES}
+_FOUND = {
+    Effect.READ: Found.NOTHING,
+    Effect.UNGUARDABLE_READ: Found.NOTHING,
+    Effect.LOCK: Found.ROW_LOCKS,
+    Effect.WRITE: Found.WRITES,
+}
 _DEADLOCK, _NOT_SUPPORTED, _READ_ONLY = 1213, 1235, 1792
 
 
@@ -119,7 +124,7 @@ class MySqlLink(Link):
                 if _CONTROL.issuperset(effects):
                     self.start_ending(commits=Effect.COMMIT in effects and self._has_changed_rows)
                 else:
-                    await self._start_statement()
+                    await self._start_statement(effects)
                 return await self._followed(effects, call)
 
     async def next_result(self, call: Callable[[], Any]) -> Any:
@@ -148,11 +153,11 @@ class MySqlLink(Link):
             finally:
                 self._is_connecting = False
 
-    async def _start_statement(self) -> None:
+    async def _start_statement(self, effects: list[Effect]) -> None:
         # Unlike on PostgreSQL, a conflict needs no ROLLBACK unless it took a BEGIN or a write.
         if self._state is State.FAILED and self._lost is None:
             self._state = State.IDLE
-        for query in self.start():
+        for query in self.start("SELECT" if effects == [Effect.READ] else None):
             rows = await self._send(query.text)
             query.value = rows and rows[0][0]
 

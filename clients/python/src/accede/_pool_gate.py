@@ -18,6 +18,7 @@ from ._coordinator import default_coordinator
 from ._errors import PoolTimeoutError
 from ._pool_queue import Checkout, PoolQueue
 from ._waiting import running_loop
+from ._worker_threads import uncounted_thread
 
 _MIN_SIZE = 3
 _SECONDS_WITHOUT_DEADLINE = 60
@@ -44,7 +45,7 @@ class PoolGate:
         # A wait on an event loop would stop the transactions that it waits for.
         checkout = None if running_loop() else self._add()
         if checkout and not checkout.passed.done():
-            with self.leaving_on_error(checkout):
+            with self.leaving_on_error(checkout), uncounted_thread():
                 wait([checkout.passed], self._start_waiting(checkout))
                 self._check_passed(checkout)
         return checkout

@@ -21,6 +21,8 @@ _MAX_HELD_BYTES = 1 << 20
 _MAX_WAIT_SECONDS = 30
 # Nothing tells whether a task will still end an idle local transaction.
 _MAX_IDLE_SECONDS = 1
+# Transports repeat these as they do a 5xx.
+_RETRIED = (408, 429)
 _LOST = "a local transaction that was open when the response was produced did not commit"
 
 
@@ -46,7 +48,7 @@ class Verdict:
     @property
     def marks(self) -> list[tuple[str, str]]:
         """The headers or trailers that tell the caller what became of its request."""
-        written = (WRITTEN, "1" if self.scope.has_written else "0")
+        written = (WRITTEN, "1" if self.scope.may_have_written else "0")
         return [written, (ROLLBACK_ONLY, "1")] if self.is_marked else [written]
 
     def note_error_status(self, status: object, is_server_error: bool) -> None:
@@ -161,7 +163,7 @@ class Verdict:
         if self.is_success or self._has_tried_rollback:
             return None
         may_still_write = self._is_server_error and pending(self.scope)
-        if not (may_still_write or self.scope.has_written):
+        if not (may_still_write or self.scope.may_have_written):
             return None
         reason = f"{self.scope.request} wrote, and then {self._failure}"
         problem = f"{reason}, so its writes may commit; fail before writing, or call roll_back_only"
@@ -202,7 +204,7 @@ class HeldResponse(Verdict):
         fields = {name.lower(): value.strip().lower() for name, value in headers}
         self.is_started, self._failure = True, None
         if status >= 400:
-            self.note_error_status(status, is_server_error=status >= 500)
+            self.note_error_status(status, is_server_error=status >= 500 or status in _RETRIED)
         self._is_event_stream, self._length = _is_event_stream(fields), _length(fields)
 
     def add(self, size: int, is_last: bool = False) -> None:

@@ -41,6 +41,8 @@ class Effect(Enum):
     NONE = auto()
     """It touches no table, so it begins no transaction."""
     READ = auto()
+    UNGUARDABLE_READ = auto()
+    """It may also commit, or lift read-only mode."""
     LOCK = auto()
     WRITE = auto()
     DEFINE = auto()
@@ -67,6 +69,7 @@ _RULES = [
     (re.compile(rf"\s*(?:{pattern})", re.IGNORECASE | re.DOTALL), effects)
     for pattern, effects in _PATTERNS.items()
 ]
+_MODE = re.compile(r"\b(autocommit|(tx|transaction)_read_only)\b", re.IGNORECASE)
 # MariaDB's way to change variables for one statement.
 _PREFIX = re.compile(r"\A\s*SET\s+STATEMENT\b.*?\bFOR\b", re.IGNORECASE | re.DOTALL)
 
@@ -86,6 +89,10 @@ def only_reads(statement: object) -> bool:
     return all(_READS.match(part) and not _WRITES.search(part) for part in parts)
 
 
+def is_one_select(statement: object) -> bool:
+    return [part[:6].upper() for part in statements_of(statement)] == ["SELECT"]
+
+
 def effects_of(text: object) -> list[Effect]:
     """Of each statement in a text for MySQL. What is not known counts as a write."""
     if isinstance(text, (bytes, bytearray)):
@@ -93,7 +100,7 @@ def effects_of(text: object) -> list[Effect]:
     if not isinstance(text, str):
         return [Effect.WRITE]
     statements = filter(str.strip, _MYSQL_INERT.sub(" ", text).split(";"))
-    return [effect for it in statements for effect in _effects_of_one(_PREFIX.sub("", it))]
+    return [effect for it in statements for effect in _effects_of_one(it, text)]
 
 
 def writes(effects: list[Effect]) -> bool:
@@ -113,8 +120,14 @@ def count_until_commit(effects: list[Effect], is_automatic: bool, has_begun: boo
     return None
 
 
-def _effects_of_one(statement: str) -> list[Effect]:
-    return next((effects for rule, effects in _RULES if rule.match(statement)), [Effect.WRITE])
+def _effects_of_one(statement: str, text: str) -> list[Effect]:
+    plain = _PREFIX.sub("", statement)
+    found = next((effects for rule, effects in _RULES if rule.match(plain)), [Effect.WRITE])
+    # Only the text still has a quoted name.
+    sets_mode = statement.lstrip()[:3].upper() == "SET" and _MODE.search(text)
+    return (
+        [Effect.UNGUARDABLE_READ] if sets_mode and found[0] in (Effect.READ, Effect.LOCK) else found
+    )
 
 
 def _outline(statement: Any) -> str:

@@ -27,6 +27,10 @@ _UNFLUSHED = (
     "a session still had changes that were not committed at the end; commit it inside "
     "accede.transaction or the request"
 )
+_HIDDEN = (
+    "the error of a flush was caught inside session.begin(), which then rolled back its writes "
+    "without raising; catch it outside session.begin_nested(), or outside the block"
+)
 
 _dialects: WeakSet[Dialect] = WeakSet()
 
@@ -35,6 +39,7 @@ def watch_sessions(dialect: Dialect) -> None:
     """Watches all sessions that write through this dialect's engine."""
     _dialects.add(dialect)
     _listen()
+    _notice_silent_rollbacks()
 
 
 def is_hooked(dialect: Dialect) -> bool:
@@ -49,6 +54,7 @@ class _Changes(Work):
         # Weak, so that a session that is dropped still returns its connection at once.
         self._session = ref(session)
         self.commits = False
+        self.flushed_under: str | None = None
         self.xids: WeakKeyDictionary[InstanceState[Any], str] = WeakKeyDictionary()
         """The global transaction in which each object was changed. It may be flushed by now."""
 
@@ -100,8 +106,26 @@ def _listen() -> None:
     state_class._modified_event, session_class._before_attach = modified_event, before_attach
     event.listen(Session, "after_transaction_create", _after_transaction_create)
     event.listen(Session, "before_flush", _before_flush)
+    event.listen(Session, "after_flush", _after_flush)
     event.listen(Session, "after_commit", _after_commit)
     event.listen(Session, "after_transaction_end", _after_transaction_end)
+
+
+@functools.cache
+def _notice_silent_rollbacks() -> None:
+    block_class: Any = SessionTransaction
+    leave = block_class.__exit__
+
+    @functools.wraps(leave)
+    def checked_leave(block: SessionTransaction, kind: object, *error: object) -> Any:
+        # After the application's own rollback, the session no longer has this transaction.
+        if kind is None and not block.is_active and block.session.get_transaction() is block:
+            changes, scope = block.session.info.get(_KEY), current_scope()
+            if changes and scope.xid and changes.flushed_under == scope.xid:
+                scope.roll_back_only(_HIDDEN)
+        return leave(block, kind, *error)
+
+    block_class.__exit__ = checked_leave
 
 
 def _note_change(session: Session, state: InstanceState[Any]) -> None:
@@ -137,6 +161,13 @@ def _before_flush(session: Session, context: object, instances: object) -> None:
                 f"{type(instance).__name__} was changed; flush or commit the session there, call "
                 "session.rollback() if that transaction failed, or use another session"
             )
+
+
+def _after_flush(session: Session, context: object) -> None:
+    """The session still lists the changes that it has just written."""
+    changes, scope = session.info.get(_KEY), current_scope()
+    if changes and scope.xid and changes.flushed_under != scope.xid and changes.problem(scope):
+        changes.flushed_under = scope.xid
 
 
 def _after_commit(session: Session) -> None:

@@ -8,7 +8,7 @@ from typing import Any
 
 from aiohttp import ClientPayloadError, ClientResponseError, ClientSession, TraceConfig
 
-from ._calls import HttpCall, heed_marks, note_lenient_request, note_no_response
+from ._calls import HttpCall, expect_response, heed_marks, note_lenient_request
 from ._context import Scope, current_scope
 from ._errors import UsageError
 from ._headers import write_headers
@@ -32,6 +32,7 @@ def install(
             note_lenient_request(request.method, request.url)
         if write_headers(request.headers, strict) and strict:
             trace.call = HttpCall(request.method, request.url, allow)
+        trace.note_answered = expect_response(request.method)
 
     # Unlike a middleware, a trace spans all redirects, and no request can override it.
     config = TraceConfig()
@@ -67,6 +68,7 @@ async def _heed(session: object, trace: Any, result: Any) -> None:
 
 async def _end(session: object, trace: Any, result: Any) -> None:
     await _heed(session, trace, result)
+    trace.note_answered()
     if trace.call:
         with trace.call:
             try:
@@ -82,8 +84,7 @@ async def _fail(session: object, trace: Any, result: Any) -> None:
     error = result.exception
     if isinstance(error, ClientResponseError):
         heed_marks(result.method, result.url, error.status, _joined(error.headers))
-    else:
-        note_no_response(result.method)
+        trace.note_answered()
     if getattr(trace, "call", None):
         with trace.call:
             # `raise_for_status` raises exactly this class. So does the parser, but with a cause.

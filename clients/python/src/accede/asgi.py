@@ -12,6 +12,7 @@ from ._coordinator import Outcome
 from ._errors import InvalidXidError
 from ._headers import REFUSAL_TYPE, WRITTEN, read_headers
 from ._response import HeldResponse, ResponseAbortedError
+from ._worker_threads import note_thread_limiter
 
 __all__ = ["XidMiddleware"]
 
@@ -46,6 +47,7 @@ class XidMiddleware:
         except InvalidXidError as error:
             await _refuse(send, 400, str(error))
             return
+        note_thread_limiter()
         # Also without an XID: a server may hand on the context of a connection's previous request.
         with entered(own):
             exchange = _Exchange(own, send) if own.xid else _OrdinaryExchange(own, send)
@@ -118,6 +120,7 @@ class _Exchange:
         self._response, self._send = HeldResponse(scope), send
         self._held: deque[Any] = deque()
         self._refusal: str | None = None
+        self._has_caller_left = False
 
     async def run(self, app: Callable[[_Send], Awaitable[None]]) -> None:
         response = self._response
@@ -130,6 +133,9 @@ class _Exchange:
                 waits = response.is_started and not response.is_released
                 await self._release(await response.finish_async(wait=waits))
         except BaseException as error:
+            # A caller may stop reading a stream.
+            if self._has_caller_left and not response.scope.rollback_reason:
+                raise
             if (response.is_released and self._refusal is None) or not isinstance(error, Exception):
                 await response.abort_async(error)
                 raise
@@ -183,7 +189,12 @@ class _Exchange:
             await _refuse(self._send, 424, refusal, *self._own_headers())
             return
         while self._held:
-            await self._send(self._held.popleft())
+            message = self._held.popleft()
+            try:
+                await self._send(message)
+            except OSError:
+                self._has_caller_left = message["type"] in _BODY_TYPES
+                raise
 
 
 def _has_failed(transaction: OwnHooks) -> bool:

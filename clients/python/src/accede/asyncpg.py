@@ -21,6 +21,7 @@ __all__ = ["install"]
 _Target = TypeVar("_Target")
 
 _PROBE_SECONDS = 5
+_POOL_RESET = "SELECT pg_advisory_unlock_all();\nCLOSE ALL;"
 
 
 def install(target: _Target) -> _Target:
@@ -92,6 +93,9 @@ class _Link(Link):
     def unsupported(self, text: str) -> Exception:
         return FeatureNotSupportedError(text)
 
+    def is_pool_reset(self, statement: object) -> bool:
+        return isinstance(statement, str) and _POOL_RESET in statement
+
     def state(self) -> State:
         is_open = self._protocol.is_connected() and self._protocol.is_in_transaction()
         return State.OPEN if is_open else State.IDLE
@@ -119,8 +123,8 @@ class _Link(Link):
         while self._probed:
             await self._probed.wait()
 
-    async def start_statement(self) -> None:
-        for query in self.start():
+    async def start_statement(self, text: object) -> None:
+        for query in self.start(text):
             if query.text == self.question:
                 query.value = await self._ask(None)
             else:
@@ -181,11 +185,11 @@ class _Protocol:
         self._link.note_closing()
         self._protocol.abort()
 
-    async def prepare(self, *args: Any, **kwargs: Any) -> Any:
+    async def prepare(self, name: str, query: str, /, *args: Any, **kwargs: Any) -> Any:
         await self._take_turn()
         with self._link.stopping():
-            await self._link.start_statement()
-            return await self._protocol.prepare(*args, **kwargs)
+            await self._link.start_statement(query)
+            return await self._protocol.prepare(name, query, *args, **kwargs)
 
     async def query(self, query: str, timeout: Any) -> Any:
         if not (ending := ENDING.fullmatch(query)):
@@ -210,10 +214,11 @@ class _Protocol:
 
     async def _send(self, operation: Any, /, *args: Any, **kwargs: Any) -> Any:
         statement = args[0] if args else kwargs.get("state")
+        text = getattr(statement, "query", statement)
         await self._take_turn()
         with self._link.stopping():
-            await self._link.start_statement()
-            if not (guard := guard_for(self._link, getattr(statement, "query", statement))):
+            await self._link.start_statement(text)
+            if not (guard := guard_for(self._link, text)):
                 return await operation(*args, **kwargs)
             _parse_at_each_run(statement)
             async with self._link.guarded(guard):

@@ -89,7 +89,7 @@ def _hooked(base: Any) -> type:
         def _start_query(self) -> _Steps:
             """Every kind of cursor calls this before each statement."""
             statement, self._accede.next_statement = self._accede.next_statement, None
-            for query in self._accede.start():
+            for query in self._accede.start(statement):
                 result = yield from self._exec_command(query.text)
                 if self._pipeline:
                     # An earlier error would make the server skip the statement.

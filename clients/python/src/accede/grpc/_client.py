@@ -12,7 +12,7 @@ import grpc
 from grpc import aio
 
 from .. import _checks
-from .._calls import Call, note_lenient_call, note_written
+from .._calls import Call, expect_response, note_lenient_call, note_written
 from .._context import Scope, current_xid
 from .._errors import UsageError
 from .._headers import HEADERS, JOINED, ROLLBACK_ONLY, WRITTEN, context_headers, outgoing_headers
@@ -50,6 +50,7 @@ class _GrpcCall(Call):
         )
         if not strict:
             note_lenient_call(self._name)
+        self._note_answered = expect_response()
 
     def follow(self, call: Any) -> None:
         self._call = call
@@ -64,13 +65,13 @@ class _GrpcCall(Call):
         trailers = _result_now(self._call.trailing_metadata()) or ()
         written = ",".join(value for name, value in (*headers, *trailers) if name == WRITTEN)
         note_written(self._scope, written)
+        self._note_answered()
         if self._strict and code is grpc.StatusCode.OK:
             self.check_joined(",".join(value for name, value in headers if name == JOINED))
         elif self._strict and code in self._allow:
             self.check_allowed(code.name, written)
 
     def abandon(self, error: BaseException) -> None:
-        self._scope.has_written = True
         if self._strict:
             self.fail_with(error)
         self.end(committed=True)

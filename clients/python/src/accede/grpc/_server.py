@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import inspect
 from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager, contextmanager
@@ -27,6 +28,7 @@ _SERVER_ERRORS = (
     "DEADLINE_EXCEEDED",
     "UNIMPLEMENTED",
     "CANCELLED",
+    "RESOURCE_EXHAUSTED",
 )
 
 
@@ -166,12 +168,15 @@ class _Ending(Verdict):
         pass
 
     def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> bool:
+        # A caller may stop reading a stream.
+        if self.status.has_responded and _is_cancellation(error) and not self.scope.rollback_reason:
+            return False
         self._error = error if isinstance(error, Exception) else None
         code = self.status.final_code
         if error and not self._error:
             # The call was canceled, so no response waits for the rollback.
             self._start_abort(error)
-        elif error and (code is grpc.StatusCode.OK or not self.status.aborted_with):
+        elif error and code is grpc.StatusCode.OK:
             self.note_error(error)
         elif code is not grpc.StatusCode.OK:
             self.note_error_status(code.name, code.name in _SERVER_ERRORS)
@@ -185,3 +190,9 @@ class _Ending(Verdict):
         if self._error and not self.status.aborted_with:
             raise self._error
         return self.status.aborted_with
+
+
+def _is_cancellation(error: BaseException | None) -> bool:
+    """Reading a request then raises a bare RpcError, and the `write` of aio an InternalError."""
+    kinds = (GeneratorExit, asyncio.CancelledError, aio.InternalError)
+    return isinstance(error, kinds) or type(error) is grpc.RpcError

@@ -20,7 +20,7 @@ class HeldStatus:
 
     def __init__(self, context: Any, xid: str) -> None:
         self._context, self._xid = context, xid
-        self._has_confirmed = False
+        self._has_confirmed = self.has_responded = False
         self._code: grpc.StatusCode | None = None
         self._trailers: Any = ()
         self.aborted_with: tuple[grpc.StatusCode, str] | None = None
@@ -35,12 +35,14 @@ class HeldStatus:
 
     def confirm(self) -> None:
         """Call this just before a message or a success, because headers can be sent only once."""
+        self.has_responded = True
         if not self._has_confirmed:
             # An outer interceptor may have sent them, or the caller may be gone.
             with suppress(Exception):
                 self.send_initial_metadata(())
 
     async def confirm_async(self) -> None:
+        self.has_responded = True
         if not self._has_confirmed:
             with suppress(Exception):
                 await self.send_initial_metadata(())
