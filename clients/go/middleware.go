@@ -38,7 +38,7 @@ func StrictHandler(next http.Handler) http.Handler { return Middleware{Strict: t
 // still pending, a write was lost after the response was written, the transaction is rollback-only,
 // or next panics. An error response is kept, and gets the [RollBackOnlyHeader].
 //
-// After a write, a 5xx or a panic rolls the transaction back before the response leaves. With
+// After a write, a 5xx, 408, 429 or panic rolls the transaction back before the response leaves. With
 // ACCEDE_CHECKS=all, so does any other error status. It becomes 424 unless the coordinator confirms that.
 //
 // A body over 1 MiB, an event stream and a hijacked connection are released early.
@@ -76,8 +76,9 @@ func (m Middleware) Handler(next http.Handler) http.Handler {
 // Serve runs one request or message of a server that does not use net/http. Respond after it has
 // returned. The error is that of handle, a [*HeaderError] or an [*IncompleteError]. If handle
 // fails and the transaction must roll back whatever the caller makes of that, both errors are joined.
-// After a write, its error or panic rolls the transaction back. Unless the coordinator confirms that, the
-// result is only the IncompleteError, so that the response is not one that a transport retries.
+// After a write, a panic rolls the transaction back. An error does so only with ACCEDE_CHECKS=all, so call
+// [RollBackOnly] before you return one that the caller may retry. Unless the coordinator confirms the rollback,
+// the result is only the IncompleteError, so that the response is not one that a transport retries.
 // If the context of handle has an XID, put that into the [JoinedHeader] of the response.
 func (m Middleware) Serve(ctx context.Context, headers http.Header, handle func(context.Context) error) (err error) {
 	ctx = scope.WithLocals(ctx)
@@ -113,7 +114,7 @@ func (m Middleware) Serve(ctx context.Context, headers http.Header, handle func(
 		return concludeSuccess(s, false)
 	}
 	s.Retract()
-	failure := scope.Failure{How: "failed", IsFault: true}
+	failure := scope.Failure{How: "failed"}
 	errors.As(err, &failure) // accedegrpc knows better
 	switch mustReplace, verdict := concludeFailure(s, failure, false); {
 	case mustReplace:

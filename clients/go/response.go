@@ -178,7 +178,7 @@ func (h *heldResponse) judge(header http.Header, streaming bool) bool {
 		verdict = concludeSuccess(h.scope, streaming)
 		mustReplace = verdict != nil
 	} else {
-		failure := scope.Failure{How: respondedWith(h.status), IsFault: h.status >= http.StatusInternalServerError}
+		failure := scope.Failure{How: respondedWith(h.status), IsFault: isFault(h.status)}
 		mustReplace, verdict = concludeFailure(h.scope, failure, streaming)
 	}
 	h.mark(header, verdict != nil)
@@ -186,6 +186,11 @@ func (h *heldResponse) judge(header http.Header, streaming bool) bool {
 		h.refuse(verdict)
 	}
 	return !mustReplace
+}
+
+// isFault reports whether transports commonly retry after the status.
+func isFault(status int) bool {
+	return status >= http.StatusInternalServerError || status == http.StatusRequestTimeout || status == http.StatusTooManyRequests
 }
 
 func (h *heldResponse) mark(header http.Header, isRollBackOnly bool) {

@@ -185,7 +185,7 @@ func runIn(ctx context.Context, s *scope.Scope, work func(context.Context) error
 
 func join(ctx context.Context, outer *scope.Scope, name string, work func(context.Context) error) (err error) {
 	// Between two statements, nothing else shows that a goroutine has done only half of this work.
-	defer outer.StartLasting(nil, fmt.Sprintf("the inner transaction %q", name)).End()
+	defer outer.StartInner(name)()
 	failure := panicked
 	defer func() {
 		if failure != "" {

@@ -29,7 +29,7 @@ func Transport(base http.RoundTripper) http.RoundTripper {
 // Once the transaction has ended or the request has been answered, it refuses every method except GET,
 // HEAD, OPTIONS and TRACE.
 //
-// base may retry after an error status, because a service that fails after a write rolls the transaction
+// base may retry after a 5xx, 408 or 429, because a service that sends one after a write rolls the transaction
 // back itself. It must not repeat a request that may write and got no response.
 func StrictTransport(base http.RoundTripper, allow ...int) http.RoundTripper {
 	return strictTransport{Transport(base).(transport), slices.Clone(allow)}

@@ -25,8 +25,9 @@ import (
 //
 // With ACCEDE_CHECKS=all, a success without the [accede.JoinedHeader] becomes FAILED_PRECONDITION too.
 //
-// A later interceptor may retry after the server's error, because a server that fails after a write rolls the
-// transaction back itself. It must not repeat a call that got no answer.
+// A later interceptor may retry after a code that counts as a 5xx, such as UNAVAILABLE or RESOURCE_EXHAUSTED but
+// not ABORTED, because a server that sends one after a write rolls the transaction back itself.
+// It must not repeat a call that got no answer.
 type Client struct {
 	// Allow lists the codes that do not make the transaction roll back, unless the server requests that.
 	// It has no effect on CANCELED, DEADLINE_EXCEEDED and UNAVAILABLE.

@@ -3,11 +3,13 @@
 package accedegrpc
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"net/http"
 	"slices"
 	"strings"
+	"sync/atomic"
 
 	"accede"
 	"accede/internal/scope"
@@ -35,6 +37,7 @@ type Server struct {
 // The codes that stand for a 5xx.
 var faults = []codes.Code{
 	codes.Unknown, codes.Internal, codes.Unavailable, codes.DataLoss, codes.DeadlineExceeded, codes.Unimplemented, codes.Canceled,
+	codes.ResourceExhausted,
 }
 
 // Unary is a [grpc.UnaryServerInterceptor].
@@ -52,9 +55,17 @@ func (s Server) Unary(ctx context.Context, request any, info *grpc.UnaryServerIn
 
 // Stream is a [grpc.StreamServerInterceptor].
 func (s Server) Stream(service any, stream grpc.ServerStream, info *grpc.StreamServerInfo, handler grpc.StreamHandler) error {
-	return s.serve(stream.Context(), info.FullMethod, func(ctx context.Context) error {
-		return handler(service, serverStream{stream, ctx})
+	var excused error
+	err := s.serve(stream.Context(), info.FullMethod, func(ctx context.Context) error {
+		served := &serverStream{ServerStream: stream, ctx: ctx}
+		err := handler(service, served)
+		if info.IsServerStream && served.wasOnlyLeft(err) {
+			excused = err
+			return nil
+		}
+		return err
 	})
+	return cmp.Or(excused, err)
 }
 
 func (s Server) serve(ctx context.Context, method string, handle func(context.Context) error) error {
@@ -101,16 +112,31 @@ func (s Server) serve(ctx context.Context, method string, handle func(context.Co
 
 type serverStream struct {
 	grpc.ServerStream
-	ctx context.Context
+	ctx     context.Context
+	hasSent atomic.Bool
 }
 
-func (s serverStream) Context() context.Context { return s.ctx }
+func (s *serverStream) Context() context.Context { return s.ctx }
 
 // SendMsg vouches for the local transactions that are open. For later ones, the handler can still
 // report an error.
-func (s serverStream) SendMsg(message any) error {
+func (s *serverStream) SendMsg(message any) error {
 	if current := scope.From(s.ctx); current.HasXID() {
 		current.Promise(scope.Now())
 	}
-	return s.ServerStream.SendMsg(message)
+	err := s.ServerStream.SendMsg(message)
+	if err == nil {
+		s.hasSent.Store(true)
+	}
+	return err
+}
+
+// wasOnlyLeft reports whether the handler's error says no more than that the caller has stopped reading.
+func (s *serverStream) wasOnlyLeft(err error) bool {
+	current := scope.From(s.ctx)
+	if !current.HasXID() || current.IsRollBackOnly() || !s.hasSent.Load() || s.ctx.Err() == nil {
+		return false
+	}
+	code := status.Code(err)
+	return errors.Is(err, s.ctx.Err()) || code == codes.Canceled || code == codes.DeadlineExceeded || code == codes.Unavailable
 }

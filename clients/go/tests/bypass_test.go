@@ -183,7 +183,7 @@ func TestOtherPathsOfADriverCannotBypassTheProxy(t *testing.T) {
 	})
 }
 
-func TestCaptureRefusesABarePgConnThatBypassesTheProxy(t *testing.T) {
+func TestCaptureRefusesBareAndLocalWritesThatBypassTheProxy(t *testing.T) {
 	rows, config := newCustomers(t), must(pgxpool.ParseConfig(directURL()))
 	config.MaxConns = 1
 	pool := openPool(t, config)
@@ -194,17 +194,42 @@ func TestCaptureRefusesABarePgConnThatBypassesTheProxy(t *testing.T) {
 	rollBack(t, func(ctx context.Context) error {
 		return pool.AcquireFunc(ctx, func(conn *pgxpool.Conn) error {
 			refused(t, write(conn))
-			// Each rollback brings the XID back, which must not refuse the local write after it.
+			// Each rollback brings the XID back.
 			must(conn.Exec(ctx, "BEGIN; SAVEPOINT a"))
 			for _, end := range []string{"ROLLBACK TO a", "ROLLBACK"} {
 				must(conn.Exec(accede.Local(ctx), end))
-				must(conn.Exec(accede.Local(ctx), insert, rows.email("local")))
 			}
+			contains(t, fmt.Sprint(errorOf(conn.Exec(accede.Local(ctx), insert, rows.email("local")))), "cannot wait")
 			must(conn.Exec(ctx, "SELECT 1"))
 			refused(t, write(conn))
 			return nil
 		})
 	})
 	check(t, pool.AcquireFunc(t.Context(), write))
-	rows.expect("bare", "local")
+	rows.expect("bare")
+}
+
+func TestGuardDoesNotFalsifyFoundRows(t *testing.T) {
+	rollBack(t, func(ctx context.Context) error {
+		conn := openConn(t, ctx, "mysql", mySQLDSN("ACCEDE_TEST_MARIADB_URL", ""))
+		must(conn.ExecContext(ctx, "BEGIN"))
+		must(conn.ExecContext(ctx, "SELECT SQL_CALC_FOUND_ROWS (1)"))
+		refused(t, errorOf(conn.ExecContext(ctx, "SELECT FOUND_ROWS()")))
+		return errorOf(conn.ExecContext(ctx, "ROLLBACK"))
+	})
+}
+
+// A function that hides PostgreSQL's own lets the primary play a standby.
+func TestPromotedStandbyIsGuarded(t *testing.T) {
+	for driver, write := range map[string]string{"pgx": "SELECT nextval('note_id_seq')", "postgres": "DELETE FROM note WHERE false"} {
+		send, schema := sqlSender(t, driver, directURL()), "standby_"+rand.Text()
+		check(t, send(t.Context(), fmt.Sprintf("CREATE SCHEMA %s; SET search_path = %[1]s, pg_catalog, public; "+
+			"CREATE FUNCTION pg_is_in_recovery() RETURNS bool RETURN true", schema)))
+		rollBack(t, func(ctx context.Context) error {
+			check(t, send(ctx, "SELECT 1"))
+			check(t, send(t.Context(), "DROP SCHEMA "+schema+" CASCADE"))
+			bypasses(t, driver, send(ctx, write))
+			return nil
+		})
+	}
 }

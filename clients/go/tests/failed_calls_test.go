@@ -11,14 +11,17 @@ import (
 
 	"accede"
 	"accede/accedegrpc"
+	"accede/accedepgx"
 
 	"github.com/labstack/echo/v4"
+	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	pb "google.golang.org/grpc/interop/grpc_testing"
+	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
 )
 
-// retrying repeats a request that gets a 5xx or a broken body, and tells the service that it does.
+// retrying repeats a request that gets a 5xx, a 429 or a broken body, and tells the service that it does.
 type retrying struct{}
 
 func (retrying) RoundTrip(r *http.Request) (*http.Response, error) {
@@ -27,7 +30,7 @@ func (retrying) RoundTrip(r *http.Request) (*http.Response, error) {
 		return nil, err
 	}
 	_, err = io.Copy(io.Discard, response.Body)
-	if err == nil && response.StatusCode < http.StatusInternalServerError {
+	if err == nil && response.StatusCode < http.StatusTooManyRequests {
 		return response, nil
 	}
 	response.Body.Close()
@@ -55,6 +58,7 @@ func TestFailureAfterAWriteRollsBackBeneathARetryingTransport(t *testing.T) {
 	write := func(ctx context.Context) error { return errorOf(pool.Exec(ctx, insert, rows.email(rand.Text()))) }
 	for how, fail := range map[string]echo.HandlerFunc{
 		"responded with 503": func(c echo.Context) error { return c.NoContent(http.StatusServiceUnavailable) },
+		"responded with 429": func(c echo.Context) error { return c.NoContent(http.StatusTooManyRequests) },
 		"responded with 500": func(echo.Context) error { return errSoldOut }, // written after the middleware has returned
 		"panicked":           func(echo.Context) error { panic(errSoldOut) },
 		"aborted":            func(c echo.Context) error { c.String(http.StatusOK, overTheLimit); panic(http.ErrAbortHandler) },
@@ -129,6 +133,7 @@ func TestGRPCFailureAfterAWriteRollsBack(t *testing.T) {
 		with := func(code codes.Code) func() error { return func() error { return status.Error(code, "") } }
 		t.Setenv("ACCEDE_CHECKS", "warn")
 		equal(t, run(accedegrpc.Server{}, with(codes.Unavailable)), fmt.Sprint(codes.Unavailable, accede.RolledBack))
+		equal(t, run(accedegrpc.Server{}, with(codes.ResourceExhausted)), fmt.Sprint(codes.ResourceExhausted, accede.RolledBack))
 		equal(t, run(unconfirmed, with(codes.Unavailable)), fmt.Sprint(codes.Aborted, accede.Active))
 		equal(t, run(unconfirmed, func() error { panic(errSoldOut) }), fmt.Sprint(codes.Aborted, accede.Active))
 		equal(t, run(accedegrpc.Server{}, with(codes.NotFound)), fmt.Sprint(codes.NotFound, accede.Active))
@@ -136,4 +141,62 @@ func TestGRPCFailureAfterAWriteRollsBack(t *testing.T) {
 		equal(t, run(accedegrpc.Server{}, with(codes.NotFound)), fmt.Sprint(codes.NotFound, accede.RolledBack))
 	}
 	awaitHooks(t)
+}
+
+func TestErrorReturnedToServeCountsAsA4xx(t *testing.T) {
+	run := inTransaction(t, func(ctx context.Context) error {
+		headers := http.Header{accede.Header: {accede.CurrentXID(ctx).String()}}
+		accede.Middleware{}.Serve(t.Context(), headers, func(ctx context.Context) error {
+			accede.AfterCommit(ctx, nothing)
+			return errSoldOut
+		})
+		return nil
+	})
+	check(t, run())
+	t.Setenv("ACCEDE_CHECKS", "all")
+	rolledBack(t, run(), "wrote, and then failed")
+	awaitHooks(t)
+}
+
+// leftStream is a stream whose caller leaves after the first message.
+type leftStream struct {
+	grpc.ServerStream
+	ctx   context.Context
+	leave func()
+}
+
+func (s leftStream) Context() context.Context { return s.ctx }
+
+func (s leftStream) SendMsg(any) error { s.leave(); return nil }
+
+func TestCallerMayLeaveAStreamThatHasWritten(t *testing.T) {
+	run := func(result error) error {
+		return accede.Transaction(t.Context(), "leaves", func(ctx context.Context) error {
+			incoming := metadata.NewIncomingContext(t.Context(), metadata.Pairs(accede.Header, accede.CurrentXID(ctx).String()))
+			incoming, leave := context.WithCancel(incoming)
+			handler := func(_ any, stream grpc.ServerStream) error {
+				accede.AfterCommit(stream.Context(), nothing)
+				stream.SendMsg("progress")
+				return result
+			}
+			info := &grpc.StreamServerInfo{IsServerStream: true}
+			equal(t, accedegrpc.Server{}.Stream(nil, leftStream{ctx: incoming, leave: leave}, info, handler), result)
+			return nil
+		})
+	}
+	check(t, run(context.Canceled))
+	rolledBack(t, run(errSoldOut), "wrote, and then")
+	awaitHooks(t)
+}
+
+func TestJoinCountsAsAWriteUntilTheRelease(t *testing.T) {
+	conn := acquire(t, requiredURL())
+	written := func(work func()) string {
+		return succeeds(t, func(_ http.ResponseWriter, r *http.Request) {
+			check(t, accedepgx.Join(r.Context(), conn.Conn()))
+			work()
+		}).Header.Get("x-accede-written")
+	}
+	equal(t, written(func() { check(t, conn.Conn().PgConn().Exec(t.Context(), "INSERT INTO note DEFAULT VALUES").Close()) }), "1")
+	equal(t, written(conn.Release), "0")
 }

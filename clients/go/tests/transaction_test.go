@@ -140,6 +140,20 @@ func TestXIDTravelsInJSON(t *testing.T) {
 	equal(t, received, sent)
 }
 
+func TestInnerTransactionMayReportItsResultJustBeforeItEnds(t *testing.T) {
+	// With one processor, the outer function then returns first.
+	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(1))
+	check(t, accede.Transaction(t.Context(), "waits", func(ctx context.Context) error {
+		result := make(chan error)
+		go accede.Transaction(ctx, "reports", func(context.Context) error {
+			result <- nil
+			runtime.Gosched()
+			return nil
+		})
+		return <-result
+	}))
+}
+
 func TestUnawaitedInnerTransactionIsPending(t *testing.T) {
 	rolledBack(t, accede.Transaction(t.Context(), "hurries", func(ctx context.Context) error {
 		began := make(chan struct{})

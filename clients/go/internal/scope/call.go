@@ -42,7 +42,7 @@ func (s *Scope) StartCall(name string, mayWrite bool) (*Call, error) {
 }
 
 // StartLasting adds work that a streaming response may come from, so it only has to end before the handler does.
-// With a check, it only trips that if it is still pending then.
+// It only trips the check if it is still pending then.
 func (s *Scope) StartLasting(check *checks.Check, name string) *Call {
 	call := &Call{scope: s, name: name, mayStream: true, check: check}
 	s.Enter(call)

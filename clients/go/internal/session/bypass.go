@@ -42,15 +42,15 @@ func (s *Session) FindProxy(ctx context.Context, isMySQL bool) error {
 	return err
 }
 
-// mark sets accede.xid in PostgreSQL itself, so that the capture refuses the writes that no hook sees.
+// mark sets accede.xid in PostgreSQL itself, so that the capture refuses the writes that no hook sees,
+// and local ones, which cannot wait for undecided rows there.
 func (s *Session) mark(ctx context.Context, setting string) error {
 	if !s.isDirect || s.isMySQL {
 		return nil
 	}
 	text := "SET accede.xid = '" + setting + "'"
-	// The capture would refuse local writes too.
-	if !isGlobal(setting) {
-		text, setting = "RESET accede.xid", ""
+	if setting == "" {
+		text = "RESET accede.xid"
 	}
 	isOpen := s.mayBeInTransaction()
 	if s.marked == setting && (isOpen || !s.mayLoseMark) {
@@ -74,7 +74,7 @@ func (s *Session) checkBypass(ctx context.Context) (err error) {
 	if !s.isBypassing() {
 		return nil
 	}
-	if s.server == "" {
+	if inRecovery, _ := s.conn.Parameter("in_hot_standby"); s.server == "" || (s.server == standby && inRecovery == "off") {
 		if s.server, err = s.askServer(ctx); err != nil {
 			return err
 		}

@@ -3,6 +3,7 @@ package session
 import (
 	"cmp"
 	"context"
+	"regexp"
 	"slices"
 	"strings"
 )
@@ -16,6 +17,12 @@ const (
 	guardSavepoint = "SAVEPOINT accede_read"
 	// These also count the statements in functions, views and triggers.
 	countersQuery = "SHOW SESSION STATUS WHERE Variable_name REGEXP '^Com_(insert|update|delete|replace)'"
+)
+
+var (
+	foundRows    = regexp.MustCompile(`(?i)\bfound_rows\s*\(`)
+	errFoundRows = refusal{Refused, "FOUND_ROWS() would be wrong in a local transaction that is not part of the global one; " +
+		"use COUNT(*), or run both queries with a context from accede.Local"}
 )
 
 // guard has the server keep one statement from writing. It leaves nothing behind in the server's session.
@@ -45,7 +52,7 @@ func (st *Statement) forbidWrites(ctx context.Context, text string, reason refus
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), patience)
 	defer cancel()
 	if s.isMySQL {
-		return st.guardInMySQL(ctx)
+		return st.guardInMySQL(ctx, text)
 	}
 	return st.guardInPostgreSQL(ctx)
 }
@@ -82,7 +89,7 @@ func (st *Statement) guardInPostgreSQL(ctx context.Context) error {
 	return s.conn.Exec(ctx, "BEGIN READ ONLY")
 }
 
-func (st *Statement) guardInMySQL(ctx context.Context) (err error) {
+func (st *Statement) guardInMySQL(ctx context.Context, text string) (err error) {
 	s, start := st.session, guardSavepoint
 	if s.isDirect {
 		// This fails inside a local transaction, even one that autocommit=0 has begun.
@@ -95,6 +102,10 @@ func (st *Statement) guardInMySQL(ctx context.Context) (err error) {
 		} else if SQLState(err) != activeTransaction {
 			return err
 		}
+	}
+	// It would count the rows of countersQuery.
+	if start == guardSavepoint && foundRows.MatchString(text) {
+		return errFoundRows
 	}
 	if err = s.conn.Exec(ctx, start); err == nil {
 		if st.guard.counters, err = s.conn.Value(ctx, countersQuery); err != nil {

@@ -64,6 +64,7 @@ type Session struct {
 	mayBeAborted bool       // see endAborted
 
 	retractWrite func()       // nil unless the text shows a write in the open local transaction
+	retractJoin  func()       // see presumeWrite
 	announced    string       // the value of writtenParameter
 	lastServed   *scope.Scope // the scope to which a change of that belongs
 }
@@ -115,6 +116,7 @@ func (s *Session) Join(ctx context.Context) error {
 	if err := s.bind(ctx); err != nil {
 		return err
 	}
+	s.presumeWrite(s.bound)
 	return s.checkRawBypass(ctx)
 }
 
@@ -174,7 +176,7 @@ func (s *Session) Release() {
 		s.discard(s.tx.joined, s.tx.began, s.tx.attempt)
 	}
 	s.endAborted()
-	s.readAnnouncement()
+	s.presumeWrite(nil)
 	s.settleWrite(s.tx == nil)
 	s.forgetTransaction()
 	s.bound, s.status, s.running = nil, Idle, nil

@@ -93,6 +93,10 @@ func (st *Statement) join(ctx context.Context, text string) error {
 	if !s.isBypassing() || st.kind == savepoint || st.kind == commit || st.kind == rollBack {
 		return nil
 	}
+	// Sessions survive a promotion, which PostgreSQL reports only after the next statement, and some drivers hide.
+	if s.server == standby && slices.ContainsFunc(st.parts, kind.writes) {
+		s.server = ""
+	}
 	err := s.checkBypass(ctx)
 	if err == nil && s.server != standby {
 		err = st.forbidWrites(ctx, text, errBypass)

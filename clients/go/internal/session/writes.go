@@ -74,3 +74,15 @@ func (s *Session) turnTo(next *scope.Scope) {
 		s.lastServed = next
 	}
 }
+
+// presumeWrite counts raw access as a write of the scope, which may end before any hook reads the announcement.
+// For the previous such scope, the announcement now decides.
+func (s *Session) presumeWrite(next *scope.Scope) {
+	s.readAnnouncement()
+	if s.retractJoin != nil {
+		s.retractJoin()
+	}
+	if !s.isDirect {
+		s.retractJoin = next.NoteWrite()
+	}
+}
