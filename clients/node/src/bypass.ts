@@ -3,6 +3,7 @@
 
 import { mustRefuse } from "./checks.js";
 import { messageOf } from "./errors.js";
+import { mentionsWrite } from "./sql-text.js";
 
 export const BYPASS: string =
   "this connection goes to the database itself, so its work would not be part of the global " +
@@ -24,6 +25,8 @@ export type Peer = "proxy" | "primary" | "read-only" | "standby";
 /** The way to the database, which connections share if their pool does not tell them apart. */
 export interface Route {
   peer?: Peer;
+  /** Whether a server has said that it is no standby, as after a promotion or a failover. */
+  hasLedToPrimary?: boolean;
   /** Whether the proxy has `--reads wait`. Unset if the login was missed. */
   readsCanWait?: boolean;
 }
@@ -46,9 +49,14 @@ export async function askPeer(ask: Ask): Promise<Peer> {
   return (await ask(STATE)) ? "proxy" : ((await ask(SERVER)) as Peer);
 }
 
+/** A standby reports its promotion only with its next result, so a visible write is guarded there. */
+export function needsGuard({ peer, hasLedToPrimary = false }: Route, text: unknown): boolean {
+  return peer === "standby" ? hasLedToPrimary || mentionsWrite(text) : peer !== "proxy";
+}
+
 /** Throws if the statement must not run at all. */
 export async function chooseGuard(ask: Ask, { peer }: Route, canEscape: boolean): Promise<Guard> {
-  if (canEscape || (peer !== "read-only" && mustRefuse("bypass", BYPASS))) {
+  if (canEscape || (peer === "primary" && mustRefuse("bypass", BYPASS))) {
     // Like an error of the server, so that each library reports it as one.
     throw Object.assign(new Error(`accede: ${BYPASS}`), { code: UNSUPPORTED, severity: "ERROR" });
   }

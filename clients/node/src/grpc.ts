@@ -19,8 +19,11 @@ const OK = 0;
 const INVALID_ARGUMENT = 3;
 const FAILED_PRECONDITION = 9;
 const ABORTED = 10;
-/** CANCELLED, UNKNOWN, DEADLINE_EXCEEDED, UNIMPLEMENTED, INTERNAL, UNAVAILABLE and DATA_LOSS. */
-const FAILURES = new Set([1, 2, 4, 12, 13, 14, 15]);
+/**
+ * CANCELLED, UNKNOWN, DEADLINE_EXCEEDED, RESOURCE_EXHAUSTED, UNIMPLEMENTED, INTERNAL, UNAVAILABLE
+ * and DATA_LOSS.
+ */
+const FAILURES = new Set([1, 2, 4, 8, 12, 13, 14, 15]);
 
 // The parts of the library that are used here, so that it is not a dependency.
 interface Metadata {

@@ -246,7 +246,7 @@ export class HeldResponse {
 
 function endingOf(status: number): Ending {
   if (status < 400) return "success";
-  return status < 500 ? "error" : "failure";
+  return status >= 500 || status === 408 || status === 429 ? "failure" : "error";
 }
 
 /** Does what `writeHead` does to the response's fields, so that bad headers throw as usual. */

@@ -8,7 +8,7 @@ import type { Scope } from "./scope.js";
 /** A response waits for this, so each member of the cluster gets one short try. */
 const ONE_TRY = { forMs: 0, blocksMs: 3000 };
 
-/** A `failure` is the server's fault, such as a 5xx, and transports retry it. */
+/** A `failure` is an error that transports retry, such as a 5xx or 429. */
 export type Ending = "success" | "error" | "failure";
 
 /** Why a request's transaction must roll back. */

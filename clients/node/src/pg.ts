@@ -6,9 +6,9 @@ import { noteBareConnections, notePool } from "./key-database.js";
 import { noteBeginning } from "./local-transaction.js";
 import { deferQuery, observeQuery, type Query } from "./pg-query.js";
 import {
-  LOGIN_PARAMETERS,
-  noteLogin,
+  noteParameter,
   PostgresSession,
+  ROUTE_PARAMETERS,
   WRITTEN_PARAMETER,
 } from "./postgres-session.js";
 import type { Scope } from "./scope.js";
@@ -108,7 +108,8 @@ function routeOf(client: Wired): Route {
   const route: Route = {};
   routes.set(client, route);
   client.connection?.prependListener("parameterStatus", ({ parameterName, parameterValue }) => {
-    if (LOGIN_PARAMETERS.includes(parameterName)) noteLogin(route, parameterName);
+    if (ROUTE_PARAMETERS.includes(parameterName))
+      noteParameter(route, parameterName, parameterValue);
     if (parameterName === WRITTEN_PARAMETER) sessions.get(client)?.noteWritten(parameterValue);
   });
   return route;

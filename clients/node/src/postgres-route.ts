@@ -1,8 +1,8 @@
 import type { Peer, Route } from "./bypass.js";
 import {
-  LOGIN_PARAMETERS,
-  noteLogin,
+  noteParameter,
   type PostgresSession,
+  ROUTE_PARAMETERS,
   WRITTEN_PARAMETER,
 } from "./postgres-session.js";
 
@@ -14,6 +14,7 @@ import {
  */
 export class PoolRoute implements Route {
   peer?: Peer;
+  hasLedToPrimary?: boolean;
   readsCanWait?: boolean;
   readonly sessions: Set<PostgresSession> = new Set();
   /** The sessions whose callback of `sql.begin` has not returned, so that they cannot be committing. */
@@ -21,9 +22,9 @@ export class PoolRoute implements Route {
   readonly #unclaimed: string[] = [];
 
   constructor(parameters: Record<string, string>) {
-    for (const name of LOGIN_PARAMETERS) {
-      observe(parameters, name, () => {
-        noteLogin(this, name);
+    for (const name of ROUTE_PARAMETERS) {
+      observe(parameters, name, (value) => {
+        noteParameter(this, name, value);
       });
     }
     observe(parameters, WRITTEN_PARAMETER, (value) => {

@@ -1,11 +1,24 @@
-import { type Ask, askPeer, chooseGuard, explainRefusal, type Route, STATE } from "./bypass.js";
+import {
+  type Ask,
+  askPeer,
+  chooseGuard,
+  explainRefusal,
+  needsGuard,
+  type Route,
+  STATE,
+} from "./bypass.js";
 import type { Scope } from "./scope.js";
 import { type Delivery, Session, type Statement } from "./session.js";
-import { kindOf, postgresKindOf } from "./sql-text.js";
+import { isOneSelect, kindOf, postgresKindOf } from "./sql-text.js";
 
 const READS_PARAMETER = "accede.reads";
-/** The parameters with which the proxy announces itself, and `--reads wait`, at the login. */
-export const LOGIN_PARAMETERS: readonly string[] = ["accede.proxy", READS_PARAMETER];
+const STANDBY_PARAMETER = "in_hot_standby";
+/** The parameters with which the proxy announces itself and `--reads wait`, and a server its role. */
+export const ROUTE_PARAMETERS: readonly string[] = [
+  "accede.proxy",
+  READS_PARAMETER,
+  STANDBY_PARAMETER,
+];
 const READS = `SELECT current_setting('${READS_PARAMETER}', true)`;
 /** Has the value `XID N` before the result of each local commit that has added writes to the XID. */
 export const WRITTEN_PARAMETER = "accede.written";
@@ -17,6 +30,8 @@ export class PostgresSession extends Session {
   protected readonly run: Ask;
   readonly #route: Route;
   #isInOwnTransaction = false;
+  /** Follows the tags of the results, if the driver does not tell the status. */
+  #hasBegun = false;
 
   constructor(
     rowsOf: (sql: string) => PromiseLike<unknown[] | undefined>,
@@ -50,24 +65,37 @@ export class PostgresSession extends Session {
   }
 
   protected mayHaveCommitted(text: string, error: unknown): boolean {
-    return !isServerError(error) && (!this.isKnownOpen || kindOf(text) === "commit");
+    if (isServerError(error)) return false;
+    return this.isKnownOpen ? kindOf(text) === "commit" : !isOneSelect(text);
+  }
+
+  protected override get isKnownOpen(): boolean {
+    return this.beganAt === Infinity ? this.#hasBegun : super.isKnownOpen;
+  }
+
+  protected override followResult(text: string, error: unknown, command = ""): void {
+    // Unlike the proxy, PostgreSQL takes a SET back with a rollback.
+    if (isDirect(this.#route) && (error || command === "ROLLBACK")) this.forgetSetting();
+    if (/^(BEGIN|START)/.test(command)) this.#hasBegun = true;
+    else if (command === "ROLLBACK") this.#hasBegun &&= kindOf(text) === "rollback to";
+    else if (command === "COMMIT" || (error && kindOf(text) === "commit")) this.#hasBegun = false;
   }
 
   protected async deliver(statement: Statement, delivery: Delivery): Promise<void> {
     const { setting, reads, text, scope } = statement;
     const route = this.#route;
     const lacksReads = reads === "nowait" && route.readsCanWait === undefined;
-    const needsCheck = lacksReads || (route.peer !== "proxy" && setting !== "");
+    const needsCheck = lacksReads || isDirect(route) || (!route.peer && setting !== "");
     const kind = needsCheck ? postgresKindOf(text) : undefined;
     // PostgreSQL would take a snapshot before SET TRANSACTION, or fail the question before ROLLBACK.
     const canAsk = kind !== "control" || this.beganAt === undefined;
     if (kind && canAsk) route.peer ??= await askPeer(this.run);
-    await this.tell(settingOn(route, setting));
+    // PostgreSQL would also fail the SET before a ROLLBACK.
+    if (kind !== "control" || !isDirect(route)) await this.tell(settingOn(route, setting));
     if (lacksReads && canAsk)
       route.readsCanWait = route.peer === "proxy" && (await this.run(READS)) === "wait";
     if (route.readsCanWait) await this.tellReads(reads);
-    if (!scope || kind === "control" || route.peer === "proxy" || route.peer === "standby")
-      await delivery.send();
+    if (!scope || kind === "control" || !needsGuard(route, text)) await delivery.send();
     else await this.#guard(statement, delivery, kind === "escape");
   }
 
@@ -95,15 +123,23 @@ export class PostgresSession extends Session {
   }
 }
 
-/** Takes one of the {@link LOGIN_PARAMETERS}. */
-export function noteLogin(route: Route, parameter: string): void {
+/** Takes one of the {@link ROUTE_PARAMETERS}. */
+export function noteParameter(route: Route, parameter: string, value: string): void {
+  if (parameter === STANDBY_PARAMETER) {
+    route.hasLedToPrimary ||= value === "off";
+    return;
+  }
   route.peer ??= "proxy";
   route.readsCanWait ||= parameter === READS_PARAMETER;
 }
 
-/** PostgreSQL itself would keep a setting, for which the capture refuses even ordinary writes. */
-export function settingOn({ peer = "proxy" }: Route, setting: string): string {
-  return peer === "proxy" ? setting : "";
+/** PostgreSQL itself gets only `local`, so that the capture refuses a write that cannot wait. */
+export function settingOn(route: Route, setting: string): string {
+  return isDirect(route) && setting !== "local" ? "" : setting;
+}
+
+function isDirect({ peer = "proxy" }: Route): boolean {
+  return peer !== "proxy";
 }
 
 /** False if the connection was lost or the driver gave up, which leaves the outcome unknown. */

@@ -144,6 +144,7 @@ export abstract class Session implements OpenTransaction {
       end: (error, command) => {
         this.#running.delete(statement);
         statement.onEnd?.(error);
+        this.followResult?.(typeof text === "string" ? text : "", error, command);
         this.#noteResult(statement, error, !this.isKnownOpen && command !== "ROLLBACK");
         if (this.#cursor === statement) this.#cursor = undefined;
         if (error) noteFailure(error, this.#beganAt);
@@ -193,6 +194,9 @@ export abstract class Session implements OpenTransaction {
   /** Sends the statement whose turn it is under its setting, or refuses it by throwing. */
   protected abstract deliver(statement: Statement, delivery: Delivery): Promise<void>;
 
+  /** Sees each statement's result first. */
+  protected followResult?(text: string, error: unknown, command?: string): void;
+
   protected get isKnownOpen(): boolean {
     return Number.isFinite(this.#beganAt);
   }
@@ -218,6 +222,10 @@ export abstract class Session implements OpenTransaction {
     await this.run(settingStatement(setting));
     this.#told = setting;
     this.#toldReads = "wait";
+  }
+
+  protected forgetSetting(): void {
+    this.#told = undefined;
   }
 
   protected async tellReads(reads: Reads): Promise<void> {

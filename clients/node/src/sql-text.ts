@@ -12,6 +12,7 @@ const CONTROLS: [Kind, RegExp][] = [
   ["rollback to", /^rollback(\s+work)?\s+to\s+(savepoint\s+)?(`[^`]+`|"[^"]+"|[\w$]+)/i],
 ];
 const WRITE = /^(insert|replace|update|delete|call|load)\b/i;
+const WRITING_WORD = /\b(insert|update|delete|merge|truncate)\b/i;
 const QUOTED = /'[^'\\]*(?:\\.[^'\\]*)*'|"[^"\\]*(?:\\.[^"\\]*)*"|`[^`]*`/;
 const INERT = new RegExp(`${QUOTED.source}|${GAP}`, "gs");
 
@@ -23,7 +24,7 @@ const POSTGRES_BOUNDARY =
 const POSTGRES_SETTING = /^(set|reset|show) /;
 /** These lift read-only mode, run their query at the commit, or create a table despite the mode. */
 const POSTGRES_LOOPHOLE =
-  /^((re)?set .*transaction|declare .* with hold |explain .*analy[sz]e .*\b(create|into) )/s;
+  /^((re)?set .*transaction|declare .* with hold |explain .*analy[sz]e .*\b(create|into|execute) )/s;
 
 export type Kind = "begin" | "commit" | "rollback" | "rollback to" | "write" | "other";
 
@@ -64,6 +65,17 @@ export function postgresKindOf(text: unknown): "control" | "escape" | "other" {
   const escapes = (sql: string): boolean =>
     POSTGRES_BOUNDARY.test(sql) || POSTGRES_LOOPHOLE.test(sql);
   return statements.some(escapes) ? "escape" : "other";
+}
+
+/** Whether a text for PostgreSQL is a single SELECT, which could write only in a function. */
+export function isOneSelect(text: string): boolean {
+  const [first = "", ...rest] = postgresStatementsOf(text.toLowerCase());
+  return first.startsWith("select ") && rest.length === 0;
+}
+
+/** Also true for such a word in a comment or a literal. */
+export function mentionsWrite(text: unknown): boolean {
+  return typeof text === "string" && WRITING_WORD.test(text);
 }
 
 /** Without comments and literals, and with one space after each token. */

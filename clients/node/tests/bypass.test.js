@@ -1,6 +1,7 @@
 // Hooked connections that go to the database instead of the proxy.
 
 import assert from "node:assert/strict";
+import { AsyncResource } from "node:async_hooks";
 import { randomUUID } from "node:crypto";
 import { before, test } from "node:test";
 
@@ -33,6 +34,7 @@ const POSTGRES = {
     "TABLE added",
     `EXPLAIN ANALYZE ${insert(id)}`,
     "EXPLAIN ANALYZE SELECT 1 INTO created",
+    "DEALLOCATE ALL; PREPARE p AS SELECT 1 INTO created; EXPLAIN ANALYZE EXECUTE p",
     "SELECT 1 INTO created",
     "CREATE TABLE created ()",
     `COPY (${insert(id)} RETURNING 1) TO STDOUT`,
@@ -78,12 +80,18 @@ for (const name of ON_POSTGRES) {
   test(`${name}: reads work, but with all checks only on a read-only server`, async (t) => {
     const { run, begin } = await open(t, 1, CAPTURED);
     const id = randomUUID();
+    const writePlainly = AsyncResource.bind(async (tx) => await run(insert(id), tx));
     const readAndWrite = async (tx) => {
       await run("SET TRANSACTION ISOLATION LEVEL REPEATABLE READ", tx);
       await run("SELECT '; COMMIT' -- ; END", tx);
-      await local(() => run(insert(id), tx));
+      await local(() => run("SELECT 1", tx));
+      await writePlainly(tx);
     };
     await inXid(() => begin(readAndWrite).then(() => run("SELECT 1")));
+    await refused(() => local(() => run(insert(`${id} alone`))));
+    await run("SELECT 1");
+    await refused(() => begin((tx) => local(() => run(insert(`${id} inside`), tx))));
+    await refused(() => local(() => run(insert(`${id} after`))));
     assert.deepEqual(await emails(id), [id]);
 
     turnChecksOn(t);
@@ -97,6 +105,19 @@ for (const name of ON_POSTGRES) {
     await refused(() => inXid(() => reader.begin(write)));
   });
 }
+
+test("a standby that has been promoted is guarded", async (t) => {
+  // A function that hides PostgreSQL's own gives the answer from before the promotion.
+  await database.query(`CREATE SCHEMA IF NOT EXISTS standby;
+    CREATE OR REPLACE FUNCTION standby.pg_is_in_recovery() RETURNS bool RETURN true`);
+  const url = `${BARE}?options=-c%20search_path%3Dstandby,pg_catalog,public`;
+  for (const name of ["pg", "Knex", "postgres.js 3", "postgres.js 4"]) {
+    const { run } = await LIBRARIES[name](t, 1, url);
+    // Knex is hooked after the login, so it stands for a promotion that is not reported yet.
+    const write = name === "Knex" ? insert(randomUUID()) : "TABLE added";
+    await refused(() => inXid(() => run(write)), name);
+  }
+});
 
 test("the cursors of pg are guarded too", async (t) => {
   const client = await newPool(t, { connectionString: BARE }).connect();

@@ -9,7 +9,7 @@ import { afterCommit, local, outcome, transaction } from "accede";
 import axios from "axios";
 import express from "express";
 
-import { LIBRARIES } from "./libraries.js";
+import { LIBRARIES, newPostgres } from "./libraries.js";
 import * as mysql from "./mysql.js";
 import {
   CONFLICT,
@@ -77,15 +77,44 @@ for (const [name, [open, table]] of Object.entries(DRIVERS)) {
   });
 }
 
-test("a commit whose answer is lost counts as a write", async (t) => {
-  const client = (await newPool(t).connect()).on("error", () => {});
-  const work = async () => {
-    await client.query("BEGIN");
-    const commit = client.query("COMMIT");
-    client.connection.stream.destroy();
-    await assert.rejects(commit);
-  };
-  await rolledBack(() => checkWritten(t, "1", work)).finally(() => client.release(true));
+test("only a commit makes up for a conflict on a reserved connection", async (t) => {
+  turnChecksOn(t);
+  for (const version of [3, 4]) {
+    const sql = newPostgres(t, version, 1);
+    const work = (end) => async () => {
+      const reserved = await sql.reserve();
+      await assert.rejects(reserved.unsafe(CONFLICT));
+      for (const text of ["BEGIN", "SAVEPOINT a", "ROLLBACK TO a", "SELECT 1", end])
+        await reserved.unsafe(text);
+      reserved.release();
+    };
+    await assert.rejects(transaction("test", work("ROLLBACK")), /was not repeated/);
+    await transaction("test", work("COMMIT"));
+  }
+});
+
+test("a commit whose answer is lost counts as a write, and a SELECT does not", async (t) => {
+  for (const [first, last, written] of [
+    ["BEGIN", "COMMIT", "1"],
+    ["SELECT 1", "SELECT 2", "0"],
+  ]) {
+    const client = (await newPool(t).connect()).on("error", () => {});
+    const work = async () => {
+      await client.query(first);
+      const lost = client.query(last);
+      client.connection.stream.destroy();
+      await assert.rejects(lost);
+    };
+    await rolledBack(() => checkWritten(t, written, work)).finally(() => client.release(true));
+  }
+});
+
+test("a 429 after a write rolls back", async (t) => {
+  const url = await serveJoined(t, (_, response) => response.writeHead(429).end(void write()));
+  await rolledBack(async (xid) => {
+    await heedlessFetch(url);
+    assert.equal(await outcome(xid), "rolled-back");
+  });
 });
 
 test("a call counts unless it is safe, or its response denies a write", async (t) => {
