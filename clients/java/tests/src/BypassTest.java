@@ -155,6 +155,15 @@ class BypassTest {
     }
 
     @Test
+    void promotedStandbyIsGuarded() throws Exception {
+        connect(postgreSql("ACCEDE_TEST_HELD_DIRECT_URL", ""));
+        // A function that hides PostgreSQL's own gives the answer from before the promotion.
+        run("CREATE SCHEMA item; SET search_path = item, pg_catalog, public");
+        run("CREATE FUNCTION pg_is_in_recovery() RETURNS bool RETURN true");
+        Support.ACCEDE.transaction("direct", () -> assertRefused("promoted", () -> run("SELECT item_add()")));
+    }
+
+    @Test
     void captureRefusesRawWritesUnderTheXidButNoLaterOnes() throws Exception {
         String direct = "ACCEDE_TEST_DIRECT_URL";
         try (var rows = new Customers(1, true, direct, direct); var hooked = rows.source.getConnection()) {

@@ -1,5 +1,6 @@
 import accede.XidFilter;
 import jakarta.servlet.DispatcherType;
+import jakarta.servlet.Filter;
 import jakarta.servlet.Servlet;
 import java.io.IOException;
 import java.net.URI;
@@ -21,7 +22,7 @@ final class Container {
         this(servlet, threads, new XidFilter());
     }
 
-    Container(Servlet servlet, int threads, XidFilter any) {
+    Container(Servlet servlet, int threads, Filter any) {
         TOMCAT_LOG.setUseParentHandlers(false);
         try {
             tomcat.setBaseDir(Files.createTempDirectory("tomcat").toString());

@@ -13,6 +13,7 @@ import io.grpc.CallOptions;
 import io.grpc.Channel;
 import io.grpc.ClientInterceptor;
 import io.grpc.ClientInterceptors;
+import io.grpc.Context;
 import io.grpc.ManagedChannel;
 import io.grpc.Metadata;
 import io.grpc.MethodDescriptor;
@@ -29,6 +30,7 @@ import io.grpc.netty.shaded.io.grpc.netty.NettyChannelBuilder;
 import io.grpc.netty.shaded.io.grpc.netty.NettyServerBuilder;
 import io.grpc.stub.ClientCalls;
 import io.grpc.stub.MetadataUtils;
+import io.grpc.stub.ServerCallStreamObserver;
 import io.grpc.stub.ServerCalls;
 import io.grpc.stub.StreamObserver;
 import java.io.ByteArrayInputStream;
@@ -254,6 +256,24 @@ class GrpcTest {
     }
 
     @Test
+    void callerMayLeaveAStreamThatHasWritten() throws Exception {
+        var hasEnded = new CountDownLatch(1);
+        serve(new XidServerInterceptor(), (name, response) -> {
+            ((ServerCallStreamObserver<String>) response).setOnCancelHandler(hasEnded::countDown);
+            rows.insert(name);
+            response.onNext("progress");
+        });
+        Support.ACCEDE.transaction("leaves", () -> {
+            try (var context = Context.current().withCancellation()) {
+                context.run(() -> ClientCalls.blockingServerStreamingCall(
+                        through(new XidClientInterceptor()), STREAM, CallOptions.DEFAULT, "kept").next());
+            }
+            hasEnded.await();
+        });
+        rows.expect("kept");
+    }
+
+    @Test
     @Tag("checks")
     void failureAfterAWriteRollsBackOrElseIsReplaced() throws Exception {
         try (var relay = new Relay()) {
@@ -265,7 +285,7 @@ class GrpcTest {
                 response.onError(Status.Code.valueOf(code).toStatus().asException());
             });
             Support.assertCheckedInTransaction("NOT_FOUND", () -> failure(STRICT, "NOT_FOUND"));
-            for (String code : new String[] {"UNAVAILABLE", "UNKNOWN"}) {
+            for (String code : new String[] {"UNAVAILABLE", "UNKNOWN", "RESOURCE_EXHAUSTED"}) {
                 relay.failing.clear();
                 Support.rollBack(() -> {
                     assertEquals(code, failure(STRICT, code).getCode().name());

@@ -445,6 +445,38 @@ class HeldResponseTest {
         assertEquals(Outcome.ROLLED_BACK, Support.ACCEDE.outcome(xid));
     }
 
+    @Test
+    void tooManyRequestsAfterAWriteRollsBack() throws Exception {
+        post((request, response) -> {
+            rows.insert("undone");
+            response.setStatus(429);
+        });
+        assertEquals(Outcome.ROLLED_BACK, Support.ACCEDE.outcome(xid));
+    }
+
+    @Test
+    void callerMayLeaveAStreamThatHasWritten() throws Exception {
+        var hasEnded = new CountDownLatch(1);
+        HttpRequest endless = request((request, response) -> {
+            rows.insert("kept");
+            while (true) {
+                response.getOutputStream().write(new byte[MIB]);
+            }
+        });
+        var watched = new Container(new Service(), 2, (request, response, chain) -> {
+            assertThrows(ServletException.class, () -> new XidFilter().doFilter(request, response, chain));
+            hasEnded.countDown();
+        });
+        try {
+            var copy = HttpRequest.newBuilder(endless, (name, value) -> true).uri(watched.url("/any/"));
+            CLIENT.send(copy.build(), BodyHandlers.ofInputStream()).body().close();
+            hasEnded.await();
+        } finally {
+            watched.stop();
+        }
+        assertEquals(Outcome.ACTIVE, Support.ACCEDE.outcome(xid));
+    }
+
     private void assertWritten(String expected, Action<Exception> work) throws Exception {
         var answer = post((request, response) -> {
             response.addHeader("x-accede-written", "forwarded");

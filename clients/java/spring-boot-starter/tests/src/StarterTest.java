@@ -9,12 +9,16 @@ import accede.Action;
 import accede.Xid;
 import accede.XidContext;
 import accede.spring.LocalSynchronization;
+import accede.spring.StrictCapability;
 import accede.spring.StrictInterceptor;
 import com.zaxxer.hikari.HikariDataSource;
+import feign.Feign;
+import feign.Response;
 import io.github.resilience4j.circuitbreaker.CircuitBreaker;
 import io.github.resilience4j.circuitbreaker.CircuitBreakerRegistry;
 import jakarta.persistence.EntityManager;
 import jakarta.persistence.EntityManagerFactory;
+import java.net.ConnectException;
 import java.time.Duration;
 import java.util.ArrayList;
 import java.util.List;
@@ -22,6 +26,7 @@ import java.util.concurrent.Callable;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CountDownLatch;
 import java.util.concurrent.FutureTask;
+import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.function.UnaryOperator;
 import java.util.stream.Stream;
 import javax.sql.DataSource;
@@ -32,6 +37,7 @@ import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.MethodSource;
 import org.springframework.boot.restclient.RestTemplateBuilder;
 import org.springframework.cloud.client.circuitbreaker.CircuitBreakerFactory;
+import org.springframework.cloud.openfeign.support.SpringMvcContract;
 import org.springframework.context.ConfigurableApplicationContext;
 import org.springframework.dao.DataAccessException;
 import org.springframework.dao.DuplicateKeyException;
@@ -367,8 +373,21 @@ class StarterTest {
     void retriedAttemptOfAFeignCallCountsIfItMayHaveWritten() {
         var stock = app.getBean(Stock.class);
         Support.ACCEDE.transaction("retries", () -> stock.take("busy-unwritten"));
-        Support.assertRollsBack("status 503", () -> stock.take("busy"));
+        Support.assertCheckedInTransaction("status 503", () -> stock.take("busy"));
         Support.assertRollsBack("was repeated", () -> stock.take("flaky"));
+    }
+
+    @Test
+    void feignMayRepeatACallThatCouldNotConnect() {
+        var isUp = new AtomicBoolean();
+        var stock = Feign.builder().contract(new SpringMvcContract()).addCapability(new StrictCapability())
+                .client((request, options) -> {
+                    if (!isUp.getAndSet(true)) {
+                        throw new ConnectException();
+                    }
+                    return Response.builder().request(request).status(204).build();
+                }).target(Stock.class, PEER.url(""));
+        Support.ACCEDE.transaction("retries", () -> stock.take("tea"));
     }
 
     @Test

@@ -33,6 +33,11 @@ abstract class BypassGuard {
 
     abstract Server askServer() throws SQLException;
 
+    /** Whether a statement needs the guard although the server was a standby. Sessions survive a promotion. */
+    boolean mayBePromoted(String sql) {
+        return true;
+    }
+
     /** The text is null if it is unknown. */
     abstract Treatment treat(String sql);
 
@@ -50,7 +55,7 @@ abstract class BypassGuard {
 
     final Object execute(String sql, Statement statement, Checkout.Call call) throws Throwable {
         Treatment treatment = treat(sql);
-        if (treatment == Treatment.PASS || server() == Server.STANDBY) {
+        if (treatment == Treatment.PASS || server() == Server.STANDBY && !mayBePromoted(sql)) {
             return call.run();
         }
         if (treatment == Treatment.REFUSE || server() == Server.WRITABLE && Checks.refuses("bypass", COMPLAINT)) {

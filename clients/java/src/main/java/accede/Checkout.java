@@ -73,7 +73,7 @@ final class Checkout implements PendingWork {
                 if (current.xid != null && !proxy.isProxied() && !isClosed()) {
                     return proxy.execute(sql, statement, () -> proxy.guard().execute(sql, statement, call));
                 }
-                return watch(statement != null && proxy.isAutoCommit(), () -> proxy.execute(sql, statement, call));
+                return watch(sql, statement != null && proxy.isAutoCommit(), () -> proxy.execute(sql, statement, call));
             } catch (SQLException error) {
                 if (current.isClosed() && REFUSALS.contains(String.valueOf(error.getSQLState()))) {
                     // A streaming response must not look complete, whatever handles this error.
@@ -85,7 +85,7 @@ final class Checkout implements PendingWork {
     }
 
     /** Makes a call, and tells the scope of a conflict, of a commit, or that it is unknown whether there was one. */
-    private Object watch(boolean mayCommit, Call call) throws Throwable {
+    private Object watch(String sql, boolean mayCommit, Call call) throws Throwable {
         boolean canCommit = mayCommit && !proxy.hasFailed();
         try {
             Object result = call.run();
@@ -96,11 +96,16 @@ final class Checkout implements PendingWork {
         } catch (SQLException error) {
             if (Retry.isConflict(error)) {
                 scope.setConflict(true);
-            } else if (canCommit && UNKNOWN_OUTCOME.matcher(String.valueOf(error.getSQLState())).matches()) {
+            } else if (canCommit && UNKNOWN_OUTCOME.matcher(String.valueOf(error.getSQLState())).matches()
+                    && !isOneSelect(sql)) {
                 scope.noteWrite();
             }
             throw error;
         }
+    }
+
+    private boolean isOneSelect(String sql) {
+        return (proxy instanceof MySqlSession ? SqlText.ofMySql(sql) : SqlText.ofPostgreSql(sql)).isOne(SqlText.SELECT);
     }
 
     private void noteCommittedWrites() {
@@ -197,7 +202,7 @@ final class Checkout implements PendingWork {
             boolean hasCommitted = false;
             try {
                 boolean hadFailed = proxy.hasFailed();
-                Object value = watch(proxy.isInTransaction(), () -> proxy.commit(call));
+                Object value = watch("COMMIT", proxy.isInTransaction(), () -> proxy.commit(call));
                 hasCommitted = !hadFailed;
                 return value;
             } finally {

@@ -166,6 +166,9 @@ final class Exchange implements AsyncListener {
 
     @Override
     public void onError(AsyncEvent event) {
+        if (event.getThrowable() instanceof IOException) {
+            response.noteCallerLeft();
+        }
         response.fail("the request failed before the service was done with it");
     }
 

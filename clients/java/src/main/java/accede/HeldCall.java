@@ -17,7 +17,7 @@ import java.util.Set;
 final class HeldCall<Q, R> extends SimpleForwardingServerCall<Q, R> {
     private static final System.Logger LOG = System.getLogger(XidServerInterceptor.class.getName());
     private static final Set<Code> SERVER_ERRORS = Set.of(Code.UNKNOWN, Code.INTERNAL, Code.UNAVAILABLE, Code.DATA_LOSS,
-            Code.DEADLINE_EXCEEDED, Code.UNIMPLEMENTED, Code.CANCELLED);
+            Code.DEADLINE_EXCEEDED, Code.UNIMPLEMENTED, Code.CANCELLED, Code.RESOURCE_EXHAUSTED);
 
     private final Scope scope;
     private final RequestFailure failure;
@@ -81,6 +81,7 @@ final class HeldCall<Q, R> extends SimpleForwardingServerCall<Q, R> {
         try {
             part.run();
         } catch (Throwable error) {
+            noticeLeaving(Status.fromThrowable(error));
             scope.rollBackOnly(Admission.failedAfterResponse(error));
             if (!finishAfter("failed")) {
                 close(Status.UNKNOWN, new Metadata());
@@ -105,8 +106,16 @@ final class HeldCall<Q, R> extends SimpleForwardingServerCall<Q, R> {
     /** For a call that has ended without a status from the handler. */
     void finishScope() {
         if (!scope.isFinished()) {
+            noticeLeaving(Status.CANCELLED);
             scope.rollBackOnly("the call ended before the service was done with it");
             finishAfter("was cancelled");
+        }
+    }
+
+    private void noticeLeaving(Status cause) {
+        boolean isStreaming = hasSentHeaders && !getMethodDescriptor().getType().serverSendsOneMessage();
+        if (isStreaming && cause.getCode() == Code.CANCELLED && isCancelled()) {
+            failure.noteStreamLeft();
         }
     }
 
@@ -126,6 +135,7 @@ final class HeldCall<Q, R> extends SimpleForwardingServerCall<Q, R> {
             }
             hasEnded = true;
         }
+        noticeLeaving(status);
         scope.endRequest();
         scope.finishRequest(status.isOk());
         boolean stands = status.isOk() ? scope.rollBackReason() == null

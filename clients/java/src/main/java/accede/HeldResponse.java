@@ -20,6 +20,7 @@ import java.util.function.BooleanSupplier;
  */
 final class HeldResponse extends HttpServletResponseWrapper {
     private static final int FAILED_DEPENDENCY = 424;
+    private static final int TOO_MANY_REQUESTS = 429;
 
     private enum State {
         HELD,
@@ -125,7 +126,7 @@ final class HeldResponse extends HttpServletResponseWrapper {
         boolean isSuccess = status < SC_BAD_REQUEST;
         scope.finishRequest(isSuccess);
         boolean stands = isSuccess ? scope.rollBackReason() == null
-                : failure.report("responded with " + status, status >= SC_INTERNAL_SERVER_ERROR);
+                : failure.report("responded with " + status, isRetried(status));
         if (!stands && !container.isCommitted()) {
             replace();
             return;
@@ -140,6 +141,18 @@ final class HeldResponse extends HttpServletResponseWrapper {
         body.send();
         if (ending != null) {
             ending.run();
+        }
+    }
+
+    /** Whether transports commonly repeat a request after this status. */
+    private static boolean isRetried(int status) {
+        return status >= SC_INTERNAL_SERVER_ERROR || status == SC_REQUEST_TIMEOUT || status == TOO_MANY_REQUESTS;
+    }
+
+    /** Notes that the connection to the caller has broken. */
+    void noteCallerLeft() {
+        if (isStreaming()) {
+            failure.noteStreamLeft();
         }
     }
 
@@ -200,6 +213,9 @@ final class HeldResponse extends HttpServletResponseWrapper {
             }
             stream();
             send.run();
+        } catch (IOException broken) {
+            noteCallerLeft();
+            throw broken;
         } finally {
             lock.unlock();
         }

@@ -19,7 +19,6 @@ import java.util.stream.LongStream;
  */
 final class MySqlSession implements ProxySession {
     private static final Map<Connection, Link> LINKS = Collections.synchronizedMap(new WeakHashMap<>());
-    private static final Pattern SELECT = SqlText.beginning("select");
     private static final Pattern WRITE = SqlText.beginning("insert|update|delete|replace");
     private static final Pattern BEGIN = Pattern.compile("begin( work)?|start transaction.*");
     private static final Pattern COMMIT = Pattern.compile("commit( work)?");
@@ -158,7 +157,7 @@ final class MySqlSession implements ProxySession {
             throw failure();
         }
         isInTransaction |= text.isOne(BEGIN) || !isAutoCommit();
-        boolean mayWrite = !text.hasOnly(SELECT);
+        boolean mayWrite = !text.hasOnly(SqlText.SELECT);
         mayHaveWritten |= mayWrite;
         boolean counts = mayWrite && isProxied() && ProxySession.isGlobal(link.told);
         try {

@@ -14,6 +14,7 @@ final class PostgreSqlGuard extends BypassGuard {
     /** EXPLAIN ANALYZE creates tables even in a read-only transaction, and a cursor WITH HOLD runs at the commit. */
     private static final Pattern MAY_ESCAPE = SqlText.beginning("explain|declare");
     private static final Pattern ESCAPE = Pattern.compile("(?i)\\b(create|into|execute|hold)\\b");
+    private static final Pattern WRITE = Pattern.compile("(?i)\\b(insert|update|delete|merge|truncate)\\b");
 
     private final PostgreSqlSession session;
 
@@ -26,6 +27,12 @@ final class PostgreSqlGuard extends BypassGuard {
     Server askServer() throws SQLException {
         return Server.valueOf(session.send("SELECT CASE WHEN pg_is_in_recovery() THEN 'STANDBY'"
                 + " WHEN current_setting('default_transaction_read_only')::bool THEN 'READ_ONLY' ELSE 'WRITABLE' END"));
+    }
+
+    /** PostgreSQL reports a promotion only with the result of the next statement. */
+    @Override
+    boolean mayBePromoted(String sql) {
+        return !session.isOnStandby() || sql != null && WRITE.matcher(sql).find();
     }
 
     @Override

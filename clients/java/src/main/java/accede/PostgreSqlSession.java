@@ -43,7 +43,7 @@ final class PostgreSqlSession implements ProxySession {
     public void tell(String value) throws SQLException {
         // Without the proxy, the value lets the capture refuse writes that no wrapper sees. PostgreSQL itself takes
         // none in a failed transaction, and a rollback brings the previous one back.
-        if (!hasBeenTold(value) && (isProxied() || !hasFailed())) {
+        if (!hasBeenTold(value) && (isProxied() || !hasFailed() && !isOnStandby())) {
             TOLD.put(physical, UNKNOWN);
             send("SET accede.xid = '" + value + "'");
             TOLD.put(physical, isProxied() || !isInTransaction() ? value : UNKNOWN);
@@ -70,6 +70,10 @@ final class PostgreSqlSession implements ProxySession {
     @Override
     public boolean isProxied() {
         return "on".equals(physical.getParameterStatus("accede.proxy"));
+    }
+
+    boolean isOnStandby() {
+        return "on".equals(physical.getParameterStatus("in_hot_standby"));
     }
 
     @Override

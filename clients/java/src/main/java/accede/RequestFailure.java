@@ -16,10 +16,18 @@ final class RequestFailure {
     private final String request;
     /** Null until the coordinator has been asked. */
     private volatile Boolean isRolledBack;
+    private volatile boolean isExcused;
 
     RequestFailure(Scope scope, String request) {
         this.scope = scope;
         this.request = request;
+    }
+
+    /** A caller may stop reading a stream. Unless the request had failed before, what follows is no failure. */
+    void noteStreamLeft() {
+        if (scope.rollBackReason() == null) {
+            isExcused = true;
+        }
     }
 
     /**
@@ -27,7 +35,7 @@ final class RequestFailure {
      * Otherwise the response must be replaced by one that transports do not retry.
      */
     boolean report(String failure, boolean isServerError) {
-        if (!scope.hasWritten()) {
+        if (isExcused || !scope.hasWritten()) {
             return true;
         }
         String reason = request + " wrote, and then " + failure;

@@ -13,6 +13,7 @@ import java.util.regex.Pattern;
 record SqlText(List<String> heads) {
     /** A text that could do anything. */
     static final SqlText UNKNOWN = new SqlText(List.of("?", "?"));
+    static final Pattern SELECT = beginning("select");
 
     private static final int HEAD_WORDS = 3;
     private static final String COMMON = "|'[^']*+'|\"[^\"]*+\"|(?<word>[\\w$@\\x{80}-\\x{10ffff}]++)|;";

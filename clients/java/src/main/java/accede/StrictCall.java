@@ -108,6 +108,11 @@ public final class StrictCall {
         }
     }
 
+    /** Notes an attempt that got no response. It cannot have written if its method is safe, or it was never sent. */
+    public void unanswered(boolean mayHaveWritten) {
+        noteResponse.accept(mayHaveWritten);
+    }
+
     /** Takes the values of the response's {@link Headers#WRITTEN}. */
     void noteWritten(boolean isSafeMethod, boolean isError, String written) {
         noteResponse.accept(Headers.mayHaveWritten(isSafeMethod, written));

@@ -21,7 +21,7 @@ import java.util.Objects;
  *
  * <p>Under an XID it holds the response until the application is done, and replaces a success by 424 if the request's
  * work is not all in the transaction. A stream of events, or a body over 1 MiB, is released early, and later writes
- * are refused. A request that writes, and then throws or responds with a 5xx, rolls the transaction back.
+ * are refused. A request that writes, and then throws or responds with a 5xx, 408 or 429, rolls the transaction back.
  *
  * <p>For asynchronous requests, register it with async support and for the dispatcher types REQUEST and ASYNC. Tasks
  * passed to {@link AsyncContext#start} run in the transaction of the thread that passes them.

@@ -1,5 +1,6 @@
 package accede.spring;
 
+import accede.Checks;
 import accede.StrictCall;
 import accede.XidContext;
 import feign.Capability;
@@ -11,6 +12,9 @@ import feign.Request;
 import feign.Response;
 import java.io.IOException;
 import java.lang.reflect.Method;
+import java.net.ConnectException;
+import java.net.NoRouteToHostException;
+import java.net.UnknownHostException;
 import java.util.Arrays;
 import java.util.Collection;
 import java.util.LinkedHashMap;
@@ -42,21 +46,33 @@ public final class StrictCapability implements Capability {
             if (attempt == null) {
                 return client.execute(withXid(request), options);
             }
-            if (attempt.mayHaveWritten) {
-                // Without a response, that is the only error which Feign retries.
-                String failure = attempt.status == 0 ? "an IOException" : "status " + attempt.status;
-                attempt.call.failed(failure + attempt.where() + ", and was repeated although it may have written");
-            }
+            attempt.checkRepeat();
             String method = request.httpMethod().name();
             attempt.request = request;
             attempt.status = 0;
             attempt.mayHaveWritten = StrictCall.mayHaveWritten(method, name -> null);
-            Response response = client.execute(withXid(request), options);
+            Response response;
+            try {
+                response = client.execute(withXid(request), options);
+            } catch (IOException error) {
+                attempt.mayHaveWritten &= !isFailureToConnect(error);
+                attempt.call.unanswered(attempt.mayHaveWritten);
+                throw error;
+            }
             attempt.status = response.status();
             attempt.mayHaveWritten = StrictCall.mayHaveWritten(method, headers(response));
+            attempt.reportsWrites = response.headers().containsKey("x-accede-written");
             attempt.isRollbackOnly = response.headers().containsKey(StrictCall.ROLLBACK_ONLY_HEADER);
             return checked(attempt.call, request, response);
         };
+    }
+
+    /** Each HTTP client has its own class for the timeout, or only a message. */
+    private static boolean isFailureToConnect(IOException error) {
+        return error instanceof ConnectException || error instanceof UnknownHostException
+                || error instanceof NoRouteToHostException
+                || error.getClass().getName().endsWith("ConnectTimeoutException")
+                || "connect timed out".equalsIgnoreCase(error.getMessage());
     }
 
     private static UnaryOperator<String> headers(Response response) {
@@ -141,9 +157,24 @@ public final class StrictCapability implements Capability {
         private int status;
         private boolean isRollbackOnly;
         private boolean mayHaveWritten;
+        private boolean reportsWrites;
 
         Attempt(StrictCall call) {
             this.call = call;
+        }
+
+        void checkRepeat() {
+            if (!mayHaveWritten) {
+                return;
+            }
+            // Without a response, that is the only error which Feign retries.
+            String failure = (status == 0 ? "an IOException" : "status " + status) + where()
+                    + ", and was repeated although it may have written";
+            // A response that says nothing about writes often comes from a gateway.
+            if (status == 0 || reportsWrites || isRollbackOnly
+                    || Checks.refuses("repeated call", "a Feign call failed with " + failure)) {
+                call.failed(failure);
+            }
         }
 
         String where() {
