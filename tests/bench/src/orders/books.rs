@@ -163,7 +163,7 @@ impl Books {
             return Some(format!("order {id} was rolled back but exists"));
         }
         let counted = match workload {
-            Workload::Order | Workload::FiveCommits => 0,
+            Workload::Order | Workload::ReadFirst | Workload::FiveCommits => 0,
             Workload::NewOrder => self.saved.len() as i64,
         };
         let expected = Totals {

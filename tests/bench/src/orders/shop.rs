@@ -92,7 +92,7 @@ impl Shop {
             let mut processes = Vec::new();
             for ((name, port), database) in SERVICES.into_iter().zip(ports).zip(&databases) {
                 let mut url = database.routed.clone();
-                if let Some(mode) = way.proxy_mode() {
+                if let Some(mode) = way.proxy_flags() {
                     processes.push(start_proxy(accede, mode, &decider, &mut url).await?);
                 }
                 processes.push(in_rust(name, port, url.as_str()).await?);
@@ -130,7 +130,7 @@ async fn start_proxy(
 ) -> anyhow::Result<Running> {
     let port = free_port();
     let flags = format!(
-        "proxy {url} --mode {mode} --coordinator {coordinator} --listen 127.0.0.1:{port} --lock-wait {}s",
+        "proxy {url} {mode} --coordinator {coordinator} --listen 127.0.0.1:{port} --lock-wait {}s",
         LOCK_WAIT.as_secs()
     );
     let mut argv = vec![accede.display().to_string()];

@@ -27,6 +27,8 @@ pub(super) enum Way {
     AtProxy,
     /// Held sessions in a proxy beside each service, on one node.
     Held,
+    /// The same with --reads wait.
+    HeldReadsWait,
     /// Three local transactions in Java, not atomic.
     JavaPlain,
     /// Seata's AT with its Java client 2.6.0, on its server 2.0.0 with a PostgreSQL store.
@@ -91,17 +93,19 @@ impl Way {
             | Self::Xa
             | Self::AtProxy
             | Self::Held
+            | Self::HeldReadsWait
             | Self::SeataOnAccede => Decider::Node,
             Self::AtCluster | Self::XaCluster => Decider::Cluster,
             Self::Seata => Decider::Seata,
         }
     }
 
-    /// The `--mode` of the services' proxies, if they have any.
-    pub(super) fn proxy_mode(self) -> Option<&'static str> {
+    /// The flags of the services' proxies, if they have any.
+    pub(super) fn proxy_flags(self) -> Option<&'static str> {
         match self {
-            Self::AtProxy => Some("at"),
-            Self::Held => Some("held"),
+            Self::AtProxy => Some("--mode at"),
+            Self::Held => Some("--mode held"),
+            Self::HeldReadsWait => Some("--mode held --reads wait"),
             _ => None,
         }
     }

@@ -25,6 +25,8 @@ enum Sql {
     Order,
     Item,
     Debit,
+    Duplicates,
+    Balance,
 }
 
 /// The services' names, in the order of [`Service`].
@@ -42,6 +44,8 @@ enum Service {
 pub(super) enum Workload {
     /// The example shop's order of one product: three branches with four statements.
     Order,
+    /// The same order, but each service reads its row before it writes, as an ORM does.
+    ReadFirst,
     /// Shaped like TPC-C's new-order: 5 to 15 lines and a district's counter, and 1 % roll back.
     NewOrder,
     /// An order of five products, with a local transaction for each of them in each service.
@@ -123,7 +127,7 @@ impl Order {
     ) -> Self {
         let hot_or = |all| if rows == Rows::Hot { HOT_ROWS } else { all };
         let (lines, products) = match workload {
-            Workload::Order => (1, hot_or(ROWS)),
+            Workload::Order | Workload::ReadFirst => (1, hot_or(ROWS)),
             Workload::FiveCommits => (5, hot_or(ROWS)),
             Workload::NewOrder => (random.random_range(5..=15), ROWS),
         };
@@ -151,12 +155,26 @@ impl Order {
             .into_iter()
             .chain(items);
         let deduct = |(&product, &count)| (Sql::Deduct, vec![count, product]);
+        let priced = counts
+            .iter()
+            .flat_map(|line| [(Sql::Price, vec![*line.0]), deduct(line)]);
         let debit = call(Service::Account, [(Sql::Debit, vec![paid, user])]);
         let calls = match workload {
             Workload::Order => vec![
                 call(Service::Stock, counts.iter().map(deduct)),
                 call(Service::Order, saved),
                 debit,
+            ],
+            Workload::ReadFirst => vec![
+                call(Service::Stock, priced),
+                call(
+                    Service::Order,
+                    [(Sql::Duplicates, vec![id])].into_iter().chain(saved),
+                ),
+                call(
+                    Service::Account,
+                    [(Sql::Balance, vec![user]), (Sql::Debit, vec![paid, user])],
+                ),
             ],
             Workload::FiveCommits => {
                 let debits = counts
@@ -171,9 +189,6 @@ impl Order {
             }
             Workload::NewOrder => {
                 let count = (Sql::Count, vec![random.random_range(1..=hot_or(DISTRICTS))]);
-                let priced = counts
-                    .iter()
-                    .flat_map(|line| [(Sql::Price, vec![*line.0]), deduct(line)]);
                 vec![
                     call(Service::Order, [count].into_iter().chain(saved)),
                     call(Service::Stock, priced),
