@@ -26,8 +26,8 @@ pub(crate) fn read(tokens: Tokens<'_>) -> Option<(Kind, Option<ErrorResponse>)> 
         || tokens.is(0, "commit rollback") && tokens.is(1, "prepared");
     let set = tokens.from(1).skip("local session");
     let kind = if is_two_phase {
-        let message = "a prepared transaction cannot be made or finished while accede.xid is set; end the \
-                       local transaction with a plain COMMIT or ROLLBACK";
+        let message = "PREPARE TRANSACTION and finishing a prepared transaction are not supported while \
+                       accede.xid is set; end the local transaction with a plain COMMIT or ROLLBACK";
         return Some((
             Kind::End {
                 commits: true,

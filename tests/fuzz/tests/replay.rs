@@ -63,6 +63,10 @@ fn run(target: &Target, name: &str, input: &[u8]) {
 }
 
 fn replay(name: &str) {
+    replay_with(name, MUTATIONS);
+}
+
+fn replay_with(name: &str, mutations: u64) {
     let target = TARGETS
         .iter()
         .find(|target| target.name == name)
@@ -71,7 +75,7 @@ fn replay(name: &str) {
     for (name, input) in &stored_inputs {
         run(target, name, input);
     }
-    for seed in 0..MUTATIONS {
+    for seed in 0..mutations {
         let mut random = Random::new(seed);
         let one = &stored_inputs[random.below(stored_inputs.len())].1;
         let other = &stored_inputs[random.below(stored_inputs.len())].1;
@@ -117,7 +121,8 @@ fn proxy_target_passes_corpus_and_mutations() {
 
 #[test]
 fn held_target_passes_corpus_and_mutations() {
-    replay("held");
+    // Each of these inputs simulates thousands of messages.
+    replay_with("held", MUTATIONS / 4);
 }
 
 #[test]

@@ -29,8 +29,9 @@ impl Session<'_> {
 
     async fn state(&mut self) -> Result<State, Failure> {
         let is_open = self.server.is_in_transaction().await?;
+        let failure = self.lender.as_ref().and_then(|it| it.loan.failure());
         Ok(match () {
-            () if self.aborted.is_some() => State::Failed,
+            () if self.aborted.is_some() || failure.is_some() => State::Failed,
             () if self.has_written() || is_open && self.has_plain_work => State::Written,
             () if self.has_branch() => State::Locked,
             () if is_open => State::Read,

@@ -61,8 +61,8 @@ async fn thousand_open_transactions_fit_into_100_megabytes() -> Result<()> {
 }
 
 #[tokio::test]
-async fn long_text_takes_a_few_times_its_size_and_one_above_the_limit_takes_nothing() -> Result<()>
-{
+#[ignore = "an unoptimized proxy reads long texts slowly; ./dev test --slow runs it"]
+async fn long_text_takes_a_few_times_its_size() -> Result<()> {
     const MEGABYTES: usize = 3;
     // The server stops at the syntax error, but the proxy reads all of the text.
     for repeated in ["(1, NULL), ", "; DELETE FROM t"] {
@@ -70,24 +70,27 @@ async fn long_text_takes_a_few_times_its_size_and_one_above_the_limit_takes_noth
         let mut client = s.proxy.app().await?;
         let before = megabytes(s.proxy.process.pid(), "VmHWM:")?;
         let text = repeated.repeat(MEGABYTES * 1_000_000 / repeated.len());
-        assert_eq!(
-            client.run(&format!("INSERT {text}")).await?,
-            "error 42601, idle"
-        );
-
-        client.set(s.f.begin().await?).await?;
-        let length = MAX_STATEMENT_BYTES + 1;
-        client
-            .raw(b"Q")
-            .raw(&u32::try_from(length + 4)?.to_be_bytes());
-        assert_eq!(client.answer().await?, "error 54000, idle");
-        assert_eq!(
-            client.raw(&vec![b' '; length]).value("SELECT 1").await?,
-            "1"
-        );
+        let answer = client.run(&format!("INSERT {text}")).await?;
+        assert_eq!(answer, "error 42601, idle");
         let grown = megabytes(s.proxy.process.pid(), "VmHWM:")? - before;
         // The constant is for the tokens that are kept, and for code that had not run before.
         assert!(grown <= 20 + 6 * MEGABYTES as u64, "{repeated}: {grown} MB");
     }
+    Ok(())
+}
+
+#[tokio::test]
+async fn text_above_the_limit_is_refused_by_its_header_and_not_kept() -> Result<()> {
+    let s = Service::new(&[]).await?;
+    let mut client = s.proxy.app_in(s.f.begin().await?).await?;
+    let before = megabytes(s.proxy.process.pid(), "VmHWM:")?;
+    let length = MAX_STATEMENT_BYTES + 1;
+    client.raw(b"Q");
+    client.raw(&u32::try_from(length + 4)?.to_be_bytes());
+    assert_eq!(client.answer().await?, "error 54000, idle");
+    client.raw(&vec![b' '; length]);
+    assert_eq!(client.value("SELECT 1").await?, "1");
+    let grown = megabytes(s.proxy.process.pid(), "VmHWM:")?.saturating_sub(before);
+    assert!(grown < 32, "{grown} MB");
     Ok(())
 }
