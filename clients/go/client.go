@@ -84,6 +84,7 @@ func (c *Client) send(ctx context.Context, method string, request any, policy re
 	// A member that hangs must leave time for the others.
 	share := min(max(policy.patience/time.Duration(count), shortestAttempt), longestAttempt)
 	at, pause := int(c.current.Load()), firstPause
+	var failure error
 	for attempt := 1; ; attempt++ {
 		answer, err := c.post(ctx, c.addresses[at], method, body, policy.blocks+min(share, time.Until(end)))
 		if err == nil {
@@ -95,8 +96,11 @@ func (c *Client) send(ctx context.Context, method string, request any, policy re
 		if errors.As(err, &rejection{}) {
 			return reply{}, fmt.Errorf("the coordinator at %s: %w", c.addresses[at], err)
 		}
-		// Not wrapped: the timeout of one attempt must not pass for the caller's own deadline.
-		failure := fmt.Errorf("the coordinator at %s: %v", c.addresses[at], err)
+		// An attempt that the end has cut short would hide why the earlier ones failed.
+		if failure == nil || time.Now().Before(end) {
+			// Not wrapped: the timeout of one attempt must not pass for the caller's own deadline.
+			failure = fmt.Errorf("the coordinator at %s: %v", c.addresses[at], err)
+		}
 		next := (at + 1) % count
 		c.current.CompareAndSwap(int32(at), int32(next))
 		at = next
