@@ -253,7 +253,17 @@ class CoordinatorTest {
 
     interface Child {
         static void main(String[] arguments) {
-            Accede.fromEnvironment().transaction("secure", () -> { });
+            for (int attempt = 1; ; attempt++) {
+                try {
+                    Accede.fromEnvironment().transaction("secure", () -> { });
+                    return;
+                } catch (BeginException error) {
+                    // On a busy machine, a new JVM can take all of a begin's time to load TLS.
+                    if (attempt == 10 || !error.getMessage().contains("no response in time")) {
+                        throw error;
+                    }
+                }
+            }
         }
     }
 

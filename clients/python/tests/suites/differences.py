@@ -10,6 +10,12 @@ ASYNCPG = {
 DJANGO = {}
 
 DJANGO_HELD = {
+    "get_or_create.tests.GetOrCreateTransactionTests.test_get_or_create_integrityerror": (
+        "a COMMIT that fails with its writes rolls the global transaction back, so no query follows"
+    ),
+    "transactions.tests.AtomicTests.test_failure_on_exit_transaction": (
+        "atomic() hides the loss of its writes, which rolls the global transaction back"
+    ),
     "get_or_create.tests.UpdateOrCreateTransactionTests.test_creation_in_transaction": (
         "one thread waits for another's INSERT after its own SELECT FOR UPDATE, but the local "
         "transactions of one XID take turns, and one that has run a locking read keeps its turn"

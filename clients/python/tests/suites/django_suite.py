@@ -8,7 +8,7 @@ import os
 import subprocess
 import threading
 from collections import Counter
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 
 import differences
 import psycopg
@@ -39,7 +39,9 @@ class GlobalTransactions:
     def roll_back(self):
         if self._xid is None:
             return
-        self._scope.close()
+        # Some tests hide a database error on purpose, which makes the scope rollback-only.
+        with suppress(accede.RolledBackError):
+            self._scope.close()
         xid, self._xid = self._xid, None
         try:
             self.before_rollback()
