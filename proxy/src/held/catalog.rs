@@ -142,7 +142,16 @@ impl Catalogs {
         pool: &Pool,
         upstream: &Upstream,
     ) -> Result<(), ErrorResponse> {
-        let asked = clock::now();
+        self.refresh_since(clock::now(), pool, upstream).await
+    }
+
+    /// Like [`refresh`](Self::refresh), but any check after the moment `asked` is enough.
+    pub(super) async fn refresh_since(
+        &self,
+        asked: Instant,
+        pool: &Pool,
+        upstream: &Upstream,
+    ) -> Result<(), ErrorResponse> {
         let refresh = async {
             let mut slot = self.reader.lock().await;
             if slot.as_ref().is_some_and(|reader| reader.checked > asked) {

@@ -228,9 +228,12 @@ impl Host for ClientHost<'_> {
         self.holder.catalogs.current()
     }
 
-    async fn undecided(&self) -> Arc<Undecided> {
+    async fn undecided(&self, since: Instant) -> Arc<Undecided> {
         let Holder { catalogs, pool, .. } = &**self.holder;
-        if let Err(error) = catalogs.refresh(pool, &self.shared.upstream).await {
+        if let Err(error) = catalogs
+            .refresh_since(since, pool, &self.shared.upstream)
+            .await
+        {
             tracing::warn!(%error, "cannot see the undecided writers, so a read may not wait for them");
         }
         catalogs.undecided()

@@ -28,8 +28,8 @@ pub trait Host: Send {
     /// What is known about the database's functions and constraints.
     fn catalog(&self) -> Arc<Catalog>;
 
-    /// Who has written which tables, at any proxy, before this call and is still undecided.
-    fn undecided(&self) -> impl Future<Output = Arc<Undecided>> + Send;
+    /// The undecided writers of each table, at any proxy, as of some moment after `since`.
+    fn undecided(&self, since: Instant) -> impl Future<Output = Arc<Undecided>> + Send;
 
     /// Notes the key with which the client cancels its statements.
     fn set_cancel_key(&mut self, key: &[u8]);

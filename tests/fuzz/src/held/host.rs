@@ -150,7 +150,7 @@ impl<'a> Host for ModelHost<'a> {
         Arc::default()
     }
 
-    async fn undecided(&self) -> Arc<Undecided> {
+    async fn undecided(&self, _: Instant) -> Arc<Undecided> {
         let world = lock(self.world);
         let open = world
             .globals

@@ -38,12 +38,14 @@ impl<H: Host> Connection<'_, H> {
 
     /// Returns once the transactions that had written the read's rows before it have ended.
     pub(super) async fn await_writers(&mut self, query: &Query, read: Read<'_>) -> Step {
+        // A new branch looks at the database while it registers, which is recent enough.
+        let began = self.host.now();
         self.enter(read.only_reads).await?;
         if matches!(self.servers.current, Place::Peer(_)) {
             return Ok(());
         }
         let deadline = self.host.now() + self.options.lock_wait;
-        let mut undecided = self.host.undecided().await;
+        let mut undecided = self.host.undecided(began).await;
         let mut writers = query.writers(&undecided);
         writers.retain(|xid| Some(*xid) != self.scope.xid());
         while !writers.is_empty() {
@@ -64,7 +66,7 @@ impl<H: Host> Connection<'_, H> {
                 .await?;
             // After a writer has ended, the read may find other rows. Newer writers are left out,
             // or a busy row could never be read.
-            undecided = self.host.undecided().await;
+            undecided = self.host.undecided(self.host.now()).await;
             let remaining = &writers & &query.writers(&undecided);
             if remaining == writers {
                 break;
