@@ -44,7 +44,10 @@ class Servers:
         flags = ["--mode", self.mode, "--lock-wait", "30s", *listen]
         if self.mode == "held":
             flags += ["--reads", "wait"]
-        self._start("proxy", [self._daemon, "proxy", owner, *flags])
+        # An unoptimized proxy takes up to a second for each SCRAM login. A large rush fills its own
+        # pool at once, which would time out, so AT then uses the role that needs no password.
+        agent = self._direct if replicas > 1 and self.mode == "at" else owner
+        self._start("proxy", [self._daemon, "proxy", agent, *flags])
         until("the proxy", lambda: web.get(f"http://127.0.0.1:{http}/readyz") == 200)
         database = urlsplit(owner)._replace(netloc=f"app:secret@127.0.0.1:{port}").geturl()
         settings = {
