@@ -258,7 +258,8 @@ area_browser() {
 area_guide() {
     version='without a build' suite tests/system:guide --skip getting_started:: --skip builds_and_runs \
         --skip=works_in_{python,node,go,java}
-    version='in Python' not_in_ci suite tests/system:guide works_in_python
+    # It makes its copy of the repository in the same folder as the step above.
+    version='in Python' not_in_ci alone suite tests/system:guide works_in_python
     suite tm-client/macros:lib
     task packaging tests/packaging/run
     slow alone task 'quick package' ./dev package --quick
