@@ -10,7 +10,7 @@ use crate::{ErrorResponse, Scope};
 /// One of the statements in a client's text.
 #[derive(Clone, Debug)]
 pub struct Part {
-    /// Where it stands in the text.
+    /// Its offsets in the text.
     pub span: Range<usize>,
     /// The statement, or for [`Kind::Work`] an earlier one that differs only in its text. A long
     /// script would otherwise need many times its size.
