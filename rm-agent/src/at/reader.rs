@@ -4,7 +4,7 @@ use sqlparser::{ast::Statement, dialect::Dialect, parser::Parser};
 
 use super::{
     statement::Unsupported,
-    token::{LexError, Token, TokenKind, tokens_of},
+    token::{LexError, Token, TokenKind, is_keyword_at, tokens_of},
 };
 use crate::at::names::{HOW_TO_PUBLISH, RESERVED_PREFIX};
 use crate::limits;
@@ -58,9 +58,7 @@ impl<'a, D: Dialect> Reader<'a, D> {
     }
 
     pub(in crate::at) fn word_at(&self, index: usize, word: &str) -> bool {
-        self.tokens
-            .get(index)
-            .is_some_and(|t| t.is_word(self.sql, word))
+        is_keyword_at(self.sql, &self.tokens, index, word)
     }
 
     pub(in crate::at) fn end(&self) -> usize {

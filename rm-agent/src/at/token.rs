@@ -46,6 +46,16 @@ impl Token {
     }
 }
 
+/// Whether the token at `index` is this keyword. Directly after a period, even a reserved word is a
+/// name, as in `card.limit`.
+pub(in crate::at) fn is_keyword_at(sql: &str, tokens: &[Token], index: usize, word: &str) -> bool {
+    let Some(token) = tokens.get(index).filter(|token| token.is_word(sql, word)) else {
+        return false;
+    };
+    let previous = tokens[..index].last();
+    !previous.is_some_and(|period| period.is_symbol('.') && period.span.end == token.span.start)
+}
+
 /// A lexing error, as a noun phrase that completes "it contains …".
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct LexError(pub(crate) &'static str);

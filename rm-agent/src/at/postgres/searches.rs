@@ -4,7 +4,7 @@ use super::{analysis::analyse, lexer::tokenize};
 use crate::at::{
     named::RowSelection,
     statement::{Analysis, TableName, Wait},
-    token::Token,
+    token::{Token, is_keyword_at},
 };
 
 const VERBS: &str = "select insert update delete merge table values";
@@ -64,8 +64,9 @@ struct Part<'a, 't> {
 impl<'a> Part<'a, '_> {
     /// Whether the token at `index` is one of `words`, which are separated by spaces.
     fn is(&self, index: usize, words: &str) -> bool {
-        let token = self.tokens.get(index);
-        token.is_some_and(|token| words.split(' ').any(|word| token.is_word(self.sql, word)))
+        words
+            .split(' ')
+            .any(|word| is_keyword_at(self.sql, self.tokens, index, word))
     }
 
     /// The indexes of these words outside of parentheses.
@@ -220,6 +221,8 @@ mod tests {
                 false,
             ),
             ("queue, job AS j FOR UPDATE OF queue, j", false),
+            ("public.order, job FOR UPDATE", false),
+            ("queue q JOIN owner ON q.group = 1, job FOR UPDATE", false),
             ("queue FOR UPDATE", true),
             ("queue WHERE queue.id = job.q FOR UPDATE", true),
             ("queue AS job FOR UPDATE", true),
@@ -238,5 +241,12 @@ mod tests {
             );
             assert_eq!(!searches(&sql).is_empty(), is_search, "{sql}");
         }
+    }
+
+    #[test]
+    fn column_that_is_named_like_a_keyword_does_not_end_the_condition() {
+        let sql = "UPDATE guest g SET note = trim(both from note) \
+                   WHERE g.returning AND id IN (1, 2, 3)";
+        assert_eq!(searches(sql)[0].enough, Some(3));
     }
 }

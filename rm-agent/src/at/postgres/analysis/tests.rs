@@ -39,6 +39,15 @@ fn finds_the_clauses_of_an_update() {
 }
 
 #[test]
+fn qualified_column_that_is_named_like_a_keyword_begins_no_clause() {
+    let sql = "UPDATE mail m SET reply_to = m.from, weight = 1.WHERE m.returning RETURNING id";
+    let found = write(sql);
+    assert_eq!(found.from, None);
+    assert_eq!(&sql[found.condition.expect("there")], " m.returning ");
+    assert_eq!(&sql[found.returning.expect("there")], " id");
+}
+
+#[test]
 fn finds_the_with_clause_and_tuple_assignments_of_an_update() {
     let sql = "with x as (select 1 as update) update t set (a, b) = (select 1, 2), c[0].d = 1";
     assert_eq!(write(sql).assigned, ["a", "b", "c"]);
