@@ -212,7 +212,7 @@ run_tests() {
         wanted+=(linters shellcheck)
     fi
     if $with_lints || [ "$scope" = slow ]; then export ACCEDE_TEST_NO_SKIPS=1; fi
-    if [ "$scope" = slow ] || [[ " ${core_areas[*]} " != *" ${areas[0]} "* ]]; then
+    if [ "$scope" != usual ] || [[ " ${core_areas[*]} " != *" ${areas[0]} "* ]]; then
         selection=("${everything[@]}")
         wanted+=(librdkafka)
     fi
