@@ -281,7 +281,7 @@ impl<DB: TestDatabase, S: Subject<DB>> Comparison<DB, S> {
     }
 
     async fn transaction(&mut self, script: &mut Script, random: &mut Random) {
-        self.on_both(script::RESET).await;
+        self.on_both(&script.reset()).await;
         if random.once_in(4) {
             self.cache_definition().await;
             let ddl = script.migrate(random);

@@ -4,7 +4,7 @@ use crate::store::tests::{On, random::Random};
 
 pub(super) const TABLES: [&str; 3] = ["orders", "payment", "line"];
 
-pub(super) const RESET: &str = "DELETE FROM line; DELETE FROM payment; DELETE FROM orders;
+const RESET: &str = "DELETE FROM line; DELETE FROM payment; DELETE FROM orders;
 INSERT INTO orders (id, status, total) VALUES (1, 'new', 10), (2, 'new', 20), (3, '7', 0), (4, 'sent', 40);
 INSERT INTO payment VALUES (1, 1, 10), (2, 3, 0); INSERT INTO line VALUES (1, 1), (2, 2), (3, 4)";
 
@@ -18,8 +18,13 @@ CREATE VIEW paid AS SELECT order_id FROM payment WHERE amount > 0;
 CREATE VIEW sums AS SELECT order_id, SUM(amount) AS amount FROM payment GROUP BY order_id;";
     let function = "CREATE FUNCTION payments(wanted INT) RETURNS INT READS SQL DATA
         RETURN (SELECT COUNT(*) FROM payment WHERE order_id = wanted);
-        CREATE VIEW unpaid AS SELECT id, total FROM orders WHERE payments(id) = 0";
-    [tables, if on == On::MariaDb { function } else { "" }].concat()
+        CREATE VIEW unpaid AS SELECT id, total FROM orders WHERE payments(id) = 0;";
+    // Only `Script::reset` recalculates the statistics.
+    let statistics = TABLES.map(|table| format!("ALTER TABLE {table} STATS_AUTO_RECALC = 0"));
+    match on {
+        On::MariaDb => [tables, function, &statistics.join("; ")].concat(),
+        On::Postgres | On::Sqlite => tables.to_owned(),
+    }
 }
 
 /// In all templates, `#` stands for the id of any order.
@@ -161,6 +166,15 @@ impl Script {
             settings,
             applied: None,
             payments: 2,
+        }
+    }
+
+    /// The SQL that restores the initial rows. Whether `sql_safe_updates` rejects a join depends on
+    /// its plan, so with that setting both databases also need the same statistics.
+    pub(super) fn reset(&self) -> String {
+        match self.settings.contains("sql_safe_updates = true") {
+            true => format!("{RESET}; ANALYZE TABLE {}", TABLES.join(", ")),
+            false => RESET.to_owned(),
         }
     }
 
