@@ -48,10 +48,12 @@ impl NonTransactional {
     }
 
     async fn read(&self) -> Result<Arc<[String]>, sqlx::Error> {
+        // Left to itself, MySQL scans all tables once for each engine. With thousands of tables,
+        // the list could then expire before it arrives, and every write would read it again.
         let names = sqlx::query_scalar::<_, String>(
             "SELECT CAST(LOWER(t.TABLE_NAME) AS CHAR) FROM information_schema.TABLES t
-             JOIN information_schema.ENGINES e ON e.ENGINE = t.ENGINE
-             WHERE t.TABLE_TYPE = 'BASE TABLE' AND e.XA <> 'YES'
+             STRAIGHT_JOIN information_schema.ENGINES e ON e.ENGINE = t.ENGINE
+             WHERE t.TABLE_TYPE = 'BASE TABLE' AND t.ENGINE <> 'InnoDB' AND e.XA <> 'YES'
                AND t.TABLE_SCHEMA NOT IN
                    ('mysql', 'sys', 'information_schema', 'performance_schema')",
         );
