@@ -46,14 +46,19 @@ impl Token {
     }
 }
 
-/// Whether the token at `index` is this keyword. Directly after a period, even a reserved word is a
-/// name, as in `card.limit`.
+/// Whether the token at `index` is this keyword, and not a part of a name.
 pub(in crate::at) fn is_keyword_at(sql: &str, tokens: &[Token], index: usize, word: &str) -> bool {
-    let Some(token) = tokens.get(index).filter(|token| token.is_word(sql, word)) else {
-        return false;
-    };
-    let previous = tokens[..index].last();
-    !previous.is_some_and(|period| period.is_symbol('.') && period.span.end == token.span.start)
+    let is_word = tokens.get(index).is_some_and(|t| t.is_word(sql, word));
+    is_word && !continues_name(tokens, index)
+}
+
+/// Whether the token at `index` directly follows a period or an `@`. Even a reserved word is then
+/// a name, as in `card.limit` and MySQL's `@limit`.
+pub(in crate::at) fn continues_name(tokens: &[Token], index: usize) -> bool {
+    tokens[..index].last().is_some_and(|previous| {
+        matches!(previous.kind, TokenKind::Symbol('.' | '@'))
+            && previous.span.end == tokens[index].span.start
+    })
 }
 
 /// A lexing error, as a noun phrase that completes "it contains …".

@@ -15,7 +15,7 @@ use super::{
 };
 use crate::at::{
     statement::{TableName, Unsupported},
-    token::TokenKind,
+    token::{TokenKind, continues_name},
 };
 
 /// The tables and functions that a statement uses.
@@ -239,9 +239,7 @@ impl Reader<'_> {
         if !is_word(index) {
             return None;
         }
-        let continues = index > 0
-            && (self.symbol_at(index - 1, '.') || self.symbol_at(index - 1, '@'))
-            && self.touches_next(index - 1);
+        let continues = continues_name(&self.tokens, index);
         let qualifies = self.symbol_at(index + 1, '.')
             && is_word(index + 2)
             && self.touches_next(index)

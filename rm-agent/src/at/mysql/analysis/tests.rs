@@ -45,11 +45,11 @@ fn finds_the_clauses_of_update_and_delete() {
 }
 
 #[test]
-fn qualified_column_that_is_named_like_a_keyword_begins_no_clause() {
-    let sql = "UPDATE card c SET spent = 1 WHERE c.limit > 1 LIMIT 5";
+fn column_or_variable_that_is_named_like_a_keyword_begins_no_clause() {
+    let sql = "UPDATE card c SET spent = 1 WHERE c.limit > @limit LIMIT 5";
     let found = write(sql);
     let text = |clause: Option<Clause>| text_of(sql, clause.map(|clause| clause.span));
-    assert_eq!(text(found.condition).trim(), "c.limit > 1");
+    assert_eq!(text(found.condition).trim(), "c.limit > @limit");
     assert_eq!(text(found.limit).trim(), "5");
 }
 
