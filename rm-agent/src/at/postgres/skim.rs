@@ -148,15 +148,29 @@ pub(crate) fn skim(sql: &str) -> Option<Uses> {
 /// the statement would not wait for their global transactions.
 fn only_locks(reader: &Reader<'_>) -> Option<bool> {
     let locks = reader.locking_clauses().ok()?;
-    let is_write = |token: &Token| {
-        ROW_WRITES
-            .iter()
-            .any(|word| token.is_word(reader.sql, word))
+    let is_write = |(index, token): (usize, &Token)| {
+        ROW_WRITES.iter().any(|word| reader.word_at(index, word))
+            && may_begin_statement(reader, index)
             && !locks
                 .iter()
                 .any(|lock| lock.span.contains(&token.span.start))
     };
-    Some(!locks.is_empty() && !reader.tokens.iter().any(is_write))
+    Some(!locks.is_empty() && !reader.tokens.iter().enumerate().any(is_write))
+}
+
+/// Whether the token at `index` comes first, begins a WITH query, or may follow the last one. The
+/// verbs of writes are not reserved, so elsewhere they can be the names of columns.
+fn may_begin_statement(reader: &Reader<'_>, index: usize) -> bool {
+    let Some(previous) = reader.tokens[..index].last() else {
+        return true;
+    };
+    let previous_follows = |word| reader.word_at(index.wrapping_sub(2), word);
+    match previous.kind {
+        TokenKind::Symbol('(') => previous_follows("AS") || previous_follows("MATERIALIZED"),
+        TokenKind::Symbol(symbol) => symbol == ')',
+        // A recursive query may end in `SEARCH … SET column` or `CYCLE … USING column`.
+        _ => previous_follows("SET") || previous_follows("USING"),
+    }
 }
 
 /// Returns the body of a `$tag$…$tag$` string.
@@ -190,6 +204,8 @@ mod tests {
             "TRUNCATE t",
             "SELECT 1 INTO t",
             "SELECT * FROM (SELECT * FROM t FOR UPDATE) x",
+            "SELECT * FROM (SELECT p.update, 1 AS insert FROM p FOR UPDATE) x",
+            "WITH x AS (SELECT merge, delete FROM p FOR UPDATE) SELECT max(merge) FROM x",
             "SELECT set_config(name, '', true) FROM t",
             "MERGE INTO accede_outbox USING t ON true WHEN MATCHED THEN DELETE",
             "DO $x$ BEGIN PERFORM pg_notify('a', 'b'); END $x$",
@@ -199,5 +215,21 @@ mod tests {
         }
         let sql = "WITH x AS (SELECT f(a) FROM t FOR UPDATE) INSERT INTO lo_items (a) TABLE x";
         assert_eq!(skim(sql).expect("it writes").functions, ["as", "f"]);
+    }
+
+    #[test]
+    fn write_with_a_locking_subquery_is_accepted_wherever_it_can_begin() {
+        let write = "DELETE FROM ONLY t WHERE id IN (SELECT id FROM t FOR UPDATE) RETURNING id";
+        let recursive = "WITH RECURSIVE r(n) AS (SELECT 1 UNION SELECT n FROM r)";
+        for sql in [
+            write.to_owned(),
+            format!("WITH x AS ({write}) TABLE x"),
+            format!("WITH x AS MATERIALIZED ({write}) TABLE x"),
+            format!("{recursive} {write}"),
+            format!("{recursive} SEARCH DEPTH FIRST BY n SET place {write}"),
+            format!("{recursive} CYCLE n SET is_cycle USING path {write}"),
+        ] {
+            assert!(skim(&sql).is_some(), "{sql}");
+        }
     }
 }
