@@ -17,9 +17,12 @@ on!([postgres, mariadb] {
 async fn unknown_database_or_user_is_refused(db: &Db) {
     let other = Db::at(format!("{}_x", db.url));
     assert_refusal(other.database().connect().await, "create the database");
-    let stranger = Db::at(db.url.replace('@', "x:hunter2@"));
-    let error = assert_refusal(stranger.database().connect().await, "the password");
-    assert!(!error.contains("hunter2"), "{error}");
+    // MySQL picks a random authentication plugin for each unknown user, and its error depends on it.
+    for number in 0..20 {
+        let stranger = Db::at(db.url.replace('@', &format!("{number}:hunter2@")));
+        let error = assert_refusal(stranger.database().connect().await, "the password");
+        assert!(!error.contains("hunter2"), "{error}");
+    }
 }
 
 /// Returns the statement that an error recommends.
