@@ -11,7 +11,18 @@ started=()
 # pause SECONDS: polling with the program sleep would take a few percent of two cores.
 pause() { read -rt "$1" -u "$silent_pipe" || true; }
 
+# A second run would delete the logs and results of the first, whose steps would then be reported as failed.
+lock_logs() {
+    local lock
+    mkdir -p "$(dirname "$logs")"
+    exec {lock}>"$logs.lock"
+    flock --nonblock "$lock" && return
+    say "error: another run of ./dev keeps its logs in $logs; wait until it has ended, or use a second clone"
+    return 1
+}
+
 begin_steps() {
+    lock_logs
     exec {silent_pipe}<> <(:)
     rm -rf "$logs"
     mkdir -p "$logs"
