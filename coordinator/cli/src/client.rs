@@ -28,6 +28,8 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Maximum size of a response, in bytes. It has room for a full list of transactions.
 pub(crate) const MAX_RESPONSE_BYTES: usize = 64 * 1024 * 1024;
+/// The coordinator may have logged a commit or a repair before its response was lost.
+const OUTCOME_UNKNOWN: &str = "the request may have taken effect, so check before you act again";
 
 /// The global flags that say which coordinator a command calls, and how consistent its reads are.
 #[derive(Clone, Debug, Args)]
@@ -201,12 +203,12 @@ impl Coordinator {
                 &status.source().map_or_else(String::new, root_cause),
             ),
             Code::Cancelled | Code::DeadlineExceeded => Failure::failed(format!(
-                "{address} did not respond within {} s",
+                "{address} did not respond within {} s; {OUTCOME_UNKNOWN}",
                 RESPONSE_TIMEOUT.as_secs()
             )),
             _ if status.source().is_some() => Failure::failed(format!(
-                "the connection to {address} failed: {}; if the coordinator uses TLS, check \
-                 that the address begins with https:// and that its CA signed \
+                "the connection to {address} failed: {}; {OUTCOME_UNKNOWN}. If the coordinator \
+                 uses TLS, check that the address begins with https:// and that its CA signed \
                  ACCEDE_CLIENT_CERTIFICATE",
                 root_cause(status)
             )),
@@ -267,6 +269,31 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn lost_response_is_not_reported_as_a_request_that_did_nothing() {
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
+        let address = listener.local_addr().expect("bound").to_string();
+        let reason = "the last bytes of the request";
+        std::thread::spawn(move || {
+            let (mut stream, _) = listener.accept().expect("a connection");
+            let (mut received, mut byte) = (Vec::new(), [0]);
+            while !received.ends_with(reason.as_bytes()) {
+                io::Read::read_exact(&mut stream, &mut byte).expect("a whole request");
+                received.extend(byte);
+            }
+        });
+        let connected = Coordinator::connect(&Target::at(&address)).await;
+        let mut coordinator = connected.expect("the port is open");
+        let request = accede_proto::v1::RollBackRequest {
+            xid: 1,
+            reason: reason.to_owned(),
+        };
+        let response = coordinator.transactions.roll_back(request).await;
+        let failure = coordinator.failure(&response.expect_err("no response is sent"));
+        let text = failure.to_string();
+        assert!(text.contains("may have taken effect"), "{text}");
+    }
+
+    #[tokio::test]
     async fn invalid_address_is_a_usage_error() {
         for bad in [
             "grpc://127.0.0.1:7700",
@@ -295,7 +322,10 @@ mod tests {
             ),
             (Status::internal(""), "refused without a reason (Internal)"),
             (Status::unimplemented(""), "not a coordinator"),
-            (Status::deadline_exceeded(""), "did not respond within 30 s"),
+            (
+                Status::deadline_exceeded(""),
+                "did not respond within 30 s; the request may have taken effect",
+            ),
             (Status::unavailable("shutting down"), "shutting down"),
         ] {
             let text = coordinator.failure(&status).to_string();
