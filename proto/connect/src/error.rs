@@ -13,7 +13,8 @@ pub enum Problem {
     Silent,
     /// The server is a replica, or has been fenced.
     ReadOnly,
-    /// New connections lead to another server, and both take writes.
+    /// New connections lead to another server or find other tables of Accede, and the former
+    /// connection still takes writes.
     TwoServers,
 }
 
@@ -42,7 +43,9 @@ impl fmt::Display for Problem {
             Self::TwoServers => f.write_str(
                 "the database's address now leads to another server, while the former one still \
                  takes writes; point the address back, or make the former one read-only. If it is \
-                 permanently gone, restart this process",
+                 permanently gone, restart this process. On PostgreSQL, first check that the \
+                 role's search_path still finds the same table accede_meta, because a change of \
+                 that table looks like another server",
             ),
         }
     }

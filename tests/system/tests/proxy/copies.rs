@@ -188,6 +188,22 @@ async fn held_sessions_leave_the_former_server_after_a_switchover_on_postgres() 
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn search_path_that_hides_accedes_tables_is_named_as_a_cause_on_postgres() -> Result<()> {
+    let (f, server) = (Processes::start().await?, primary(Kind::Postgres).await?);
+    let flags = ["--mode", "held", "--commit-last"];
+    let proxy = f.proxy_to(&server.url(), &flags).await?;
+    assert_eq!(take_one(&f, &proxy).await?, Status::Committed);
+
+    query(&server.url(), "ALTER ROLE ALL SET search_path = other").await?;
+    until_page(&proxy.process, "readyz", "search_path").await?;
+
+    query(&server.url(), "ALTER ROLE ALL RESET search_path").await?;
+    until_page(&proxy.process, "readyz", "200 ready").await?;
+    assert_eq!(take_one(&f, &proxy).await?, Status::Committed);
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn silent_idle_held_session_costs_no_transaction_on_postgres() -> Result<()> {
     let (f, server) = (Processes::start().await?, primary(Kind::Postgres).await?);
     let relay = Relay::to(server.address()).await?;
