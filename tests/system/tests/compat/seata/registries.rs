@@ -150,11 +150,14 @@ mod on_rnacos {
         let (address, grpc) = (free_address(), free_address());
         let port = |address: &str| address.rsplit(':').next().unwrap().parse::<u16>().unwrap();
         let http = reqwest::Client::new();
-        let lists = async || {
+        let log_in = async || {
             let login = http.post(format!("http://{address}/nacos/v1/auth/login"));
             let login = login.header("content-type", "application/x-www-form-urlencoded");
             let login = login.body(format!("username=ann&password={PASSWORD}"));
-            let login: Value = login.send().await.ok()?.json().await.ok()?;
+            login.send().await.ok()?.text().await.ok()
+        };
+        let lists = async || {
+            let login: Value = serde_json::from_str(&log_in().await?).ok()?;
             let list = http.get(format!(
                 "http://{address}/nacos/v1/ns/instance/list?serviceName=TX@@seata-server\
                  &namespaceId=prod&clusters=east&healthyOnly=true&accessToken={}",
@@ -164,7 +167,7 @@ mod on_rnacos {
             let hosts = list["hosts"].as_array()?.iter();
             Some(hosts.map(|host| format!("{} ", host["port"])).collect())
         };
-        let start = async || {
+        let spawn = || {
             let data = tempfile::tempdir()?;
             let mut server = program::server("rnacos");
             server.current_dir(&data).env("HOME", data.path()).envs([
@@ -177,7 +180,24 @@ mod on_rnacos {
                 ("RNACOS_INIT_ADMIN_USERNAME", "ann"),
                 ("RNACOS_INIT_ADMIN_PASSWORD", PASSWORD),
             ]);
-            Ok((server.spawn()?, data))
+            anyhow::Ok((server.spawn()?, data))
+        };
+        // Now and then r-nacos loses one of its actors while it starts, and never accepts a login.
+        let start = async || {
+            for _ in 0..5 {
+                let (mut server, data) = spawn()?;
+                let works = eventually("r-nacos has started", SOON, async || {
+                    match log_in().await?.as_str() {
+                        "Mailbox has closed" => Some(false),
+                        response => response.contains("accessToken").then_some(true),
+                    }
+                });
+                if works.await? {
+                    return Ok((server, data));
+                }
+                server.kill().await?;
+            }
+            anyhow::bail!("r-nacos was broken after each of five starts")
         };
         let url = format!("nacos://{address}?namespace=prod&group=TX&cluster=east");
         let of_client = format!(
