@@ -60,7 +60,7 @@ pub(crate) async fn run(
     let done = repaired.describe(verb);
     if let Some(status) = &repaired.stopped {
         return Err(Failure::failed(format!(
-            "{}; until then, {done}; run the command again for the rest",
+            "{}. Before that failure, {done}; run the command again for the rest",
             client.failure(status)
         )));
     }

@@ -29,7 +29,7 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Maximum size of a response, in bytes. It has room for a full list of transactions.
 pub(crate) const MAX_RESPONSE_BYTES: usize = 64 * 1024 * 1024;
 /// The coordinator may have logged a commit or a repair before its response was lost.
-const OUTCOME_UNKNOWN: &str = "the request may have taken effect, so check before you act again";
+const OUTCOME_UNKNOWN: &str = "if the command changes something, that may have taken effect";
 
 /// The global flags that say which coordinator a command calls, and how consistent its reads are.
 #[derive(Clone, Debug, Args)]
@@ -203,8 +203,7 @@ impl Coordinator {
                 &status.source().map_or_else(String::new, root_cause),
             ),
             Code::Cancelled | Code::DeadlineExceeded => Failure::failed(format!(
-                "{address} did not respond within {} s; {OUTCOME_UNKNOWN}",
-                RESPONSE_TIMEOUT.as_secs()
+                "{address} did not respond in time; {OUTCOME_UNKNOWN}"
             )),
             _ if status.source().is_some() => Failure::failed(format!(
                 "the connection to {address} failed: {}; {OUTCOME_UNKNOWN}. If the coordinator \
@@ -324,7 +323,7 @@ mod tests {
             (Status::unimplemented(""), "not a coordinator"),
             (
                 Status::deadline_exceeded(""),
-                "did not respond within 30 s; the request may have taken effect",
+                "did not respond in time; if the command changes something",
             ),
             (Status::unavailable("shutting down"), "shutting down"),
         ] {

@@ -152,7 +152,7 @@ async fn repair_matching(
     let done = verb.done(count);
     match stopped {
         Some(failure) => Err(Failure::failed(format!(
-            "{failure}. {done} until then; run the command again for the rest"
+            "{failure}. {done} before that failure; run the command again for the rest"
         ))),
         None => output.write(&result(count), &format!("{done}.")),
     }
