@@ -42,10 +42,10 @@ impl fmt::Display for Problem {
             ),
             Self::TwoServers => f.write_str(
                 "the database's address now leads to another server, while the former one still \
-                 takes writes; point the address back, or make the former one read-only. If it is \
-                 permanently gone, restart this process. On PostgreSQL, first check that the \
-                 role's search_path still finds the same table accede_meta, because a change of \
-                 that table looks like another server",
+                 takes writes. On PostgreSQL, the cause can also be a search_path that now finds \
+                 another table accede_meta, or none; if so, restore the role's search_path. \
+                 Otherwise point the address back, or make the former server read-only. If it is \
+                 permanently gone, restart this process",
             ),
         }
     }
