@@ -65,24 +65,22 @@ impl Options {
         // An HTML page turns each & into &amp;.
         let query = query.replace("&amp;", "&");
         let query = Vec::from_iter(query.split('&').map(protect_pluses)).join("&");
-        for (name, value) in url::form_urlencoded::parse(query.as_bytes()) {
+        for (position, (name, value)) in (1..).zip(url::form_urlencoded::parse(query.as_bytes())) {
             let (name, value) = (name.trim(), value.into_owned());
             // The name may be a part of a password whose & was not encoded.
             let shown = match follows_password {
-                true => "after the password",
-                false => name,
+                true => format!("number {position}"),
+                false => name.to_owned(),
             };
             match &*canonical(name) {
                 _ if is_for_sqlx(kind, name) => options.for_sqlx.push((name.to_owned(), value)),
                 "password" => options.password = Some(value),
                 "passwordfile" => options.password_file = Some(value),
                 "passfile" => options.passfile = Some(value),
-                known if is_about_security(known) => {
-                    options.add_security(known, shown.to_owned(), &value);
-                }
+                known if is_about_security(known) => options.add_security(known, shown, &value),
                 _ if follows_password => options.warnings.push(format!(
-                    "ignoring an unsupported option after the password in the database URL; \
-                     remove it, or {HOW_TO_ENCODE}"
+                    "ignoring the unsupported option {shown} in the database URL; remove it, or \
+                     {HOW_TO_ENCODE}"
                 )),
                 _ => options.warnings.push(format!(
                     "ignoring the unsupported option {name} in the database URL; remove it"

@@ -43,7 +43,8 @@ fn demand_for_security_that_cannot_be_met_is_refused() {
     for (query, named) in [
         ("service=shop", "option service"),
         ("ssl=true", "option ssl;"),
-        ("password=a&Xtls9=b", "option after the password;"),
+        ("password=a&Xtls9=b", "option number 2;"),
+        ("password=a&sslmode=require&sslcrl=f", "option number 3;"),
         ("sslmode=", "sslmode is unknown"),
         ("sslmode=require&channel_binding=require", "channel_binding"),
         ("sslmode=require&sslaccept=strict", "sslaccept"),
@@ -92,7 +93,8 @@ fn unsupported_option_is_named_unless_it_follows_the_password() {
     };
     assert!(before.contains("option rare"), "{before}");
     assert_eq!(after.len(), 2);
-    for warning in after {
+    for (warning, position) in after.iter().zip(["number 3", "number 4"]) {
+        assert!(warning.contains(position), "{warning}");
         assert!(warning.contains("encode"), "{warning}");
         assert!(!warning.contains("hun") && !warning.contains("ter2"));
     }
