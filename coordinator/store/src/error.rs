@@ -105,7 +105,8 @@ impl From<Failure> for StoreError {
         let outage = |remedy: &str| Self::outage(format!("{message}; {remedy}"));
         match cause {
             Cause::Login => refusal(
-                "check the user and the password in the URL, and that the server admits this host",
+                "check the user and the password in the URL, and that the server admits this host \
+                 and supports the user's authentication method",
             ),
             Cause::NoDatabase => refusal(
                 "create the database and give the user access to it, or correct its name in the URL",
