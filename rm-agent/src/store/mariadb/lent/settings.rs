@@ -55,9 +55,10 @@ pub(super) async fn check(
     let wrong = if let Some(mode) = modes.split(',').find(is_misread) {
         format!("sql_mode includes {mode}, which global transactions do not support; remove it")
     } else if !is_utf8(&client) || !(is_utf8(&results) || ["", "binary"].contains(&&*results)) {
+        let charset = if is_utf8(&client) { results } else { client };
         format!(
-            "global transactions need UTF-8, but the session sends {client} and receives \
-             {results}; connect with the character set utf8mb4"
+            "global transactions need UTF-8, but the session uses {charset}; connect with the \
+             character set utf8mb4"
         )
     } else if completion != "NO_CHAIN" {
         format!(

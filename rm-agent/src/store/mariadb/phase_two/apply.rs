@@ -309,7 +309,9 @@ impl CurrentTable {
                 return Err(PhaseTwoError::stuck(format!(
                     "a row of {} does not match its before image after the undo: a trigger or \
                      a generated column changed it, or its column cannot hold the required \
-                     number; disable the trigger and repair with retry, or accept the rows",
+                     number; disable the trigger and repair with retry, or accept the rows. If a \
+                     JSON document on MySQL has a DECIMAL of over 17 digits, repair with apply, \
+                     which rounds that number",
                     self.name
                 )));
             }
