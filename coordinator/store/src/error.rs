@@ -63,8 +63,7 @@ impl From<sqlx::Error> for Failure {
 fn cause(error: &dyn DatabaseError) -> Cause {
     if let Some(error) = error.try_downcast_ref::<MySqlDatabaseError>() {
         return match error.number() {
-            // MySQL 8.4 reports some unknown users as a plugin that is not loaded (1524).
-            1045 | 1130 | 1524 | 1698 | 1820 | 1862 | 3118 | 4151 => Cause::Login,
+            number if accede_connect::is_mysql_login_error(number) => Cause::Login,
             1044 | 1049 => Cause::NoDatabase,
             3159 => Cause::UrlOptions,
             1142 | 1143 => Cause::NoRight,

@@ -51,6 +51,22 @@ impl fmt::Display for Problem {
     }
 }
 
+/// Whether MySQL or MariaDB reports a failed login with this error number.
+#[must_use]
+pub const fn is_mysql_login_error(number: u16) -> bool {
+    matches!(
+        number,
+        // The user, the password or the host is wrong.
+        1045 | 1130 | 1698
+        // The user's plugin is not loaded. MySQL 8.4 also says that of some unknown users.
+        | 1524
+        // The password has expired.
+        | 1820 | 1862
+        // The account is locked, by an operator or after too many failed logins.
+        | 3118 | 3955 | 4150 | 4151
+    )
+}
+
 /// The remedies for the certificate errors that rustls only names.
 const REMEDIES: [(&str, &str); 5] = [
     (

@@ -2,7 +2,6 @@
 
 use sqlx::mysql::MySqlDatabaseError;
 
-pub(super) const ACCESS_DENIED: u16 = 1045;
 pub(super) const BAD_FIELD: u16 = 1054;
 pub(super) const BAD_NULL: u16 = 1048;
 pub(super) const CANT_CREATE_THREAD: u16 = 1135;

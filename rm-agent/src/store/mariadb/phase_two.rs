@@ -40,14 +40,14 @@ pub(super) fn failure(error: &sqlx::Error) -> PhaseTwoError {
         return PhaseTwoError::of_driver(error);
     };
     match number {
-        number if is_outage(number) => PhaseTwoError::Unavailable { reason },
+        number if is_outage(number) || is_refused_login(number) => {
+            PhaseTwoError::Unavailable { reason }
+        }
         codes::LOCK_WAIT_TIMEOUT | codes::LOCK_DEADLOCK => PhaseTwoError::Failed {
             reason: "a local transaction holds locks on the rows; the agent will retry".to_owned(),
         },
         // Errors about privileges, tables, columns, values or constraints need an operator.
-        codes::DBACCESS_DENIED
-        | codes::ACCESS_DENIED
-        | codes::BAD_NULL
+        codes::BAD_NULL
         | codes::BAD_FIELD
         | codes::DUP_ENTRY
         | codes::TABLEACCESS_DENIED
@@ -86,6 +86,12 @@ const fn is_outage(number: u16) -> bool {
         // The server hangs: a wait for a row lock would have timed out much earlier.
         | codes::STATEMENT_TIMEOUT | codes::QUERY_TIMEOUT
     )
+}
+
+/// Whether the server does not let the agent in, as during a password rotation. The branch needs no
+/// repair, and finishes once the login works again.
+const fn is_refused_login(number: u16) -> bool {
+    number == codes::DBACCESS_DENIED || accede_connect::is_mysql_login_error(number)
 }
 
 /// Sends SQL that begins with START TRANSACTION, and returns the last row that it produces.

@@ -16,7 +16,10 @@ use crate::{
     agent::Servable,
     store::{
         AtPool, AtPoolBuilder,
-        phase_two::finish::{BranchKey, PhaseTwo, PhaseTwoError, UndoPolicy},
+        phase_two::{
+            finish::{BranchKey, PhaseTwo, PhaseTwoError, UndoPolicy},
+            ledger,
+        },
     },
 };
 
@@ -250,6 +253,22 @@ impl<DB: TestDatabase> Fixture<DB> {
         policy: UndoPolicy,
     ) -> Result<(), PhaseTwoError> {
         <DB as PhaseTwo>::roll_back(&self.pool, BranchKey { xid, branch }, true, policy).await
+    }
+}
+
+/// Asserts that a commit and a rollback on new connections to `url` report an outage, which the
+/// coordinator retries without a limit.
+pub(in crate::store) async fn assert_outage<DB: TestDatabase>(url: &str, cause: &str) {
+    let builder = AtPool::<DB>::builder(url).resource("test-db");
+    let pool = builder.build(Arc::new(TestRegistrar::default()));
+    let pool = pool.expect("no connection is needed yet");
+    let commit = ledger::delete_undo(&pool, &[key(1)]).await;
+    let rollback = roll_back_as_agents_do(&pool, key(2), true).await;
+    for result in [commit.map(drop), rollback] {
+        assert!(
+            matches!(&result, Err(PhaseTwoError::Unavailable { reason }) if reason.contains(cause)),
+            "{cause}: {result:?}"
+        );
     }
 }
 

@@ -8,7 +8,10 @@ use accede_test_servers::scripted::{Coordinator, soon};
 use sqlx::Executor as _;
 
 use super::{Fixture, PhaseTwoError, phase_two::failure, server, xid};
-use crate::store::tests::agent::{order, serve};
+use crate::store::tests::{
+    agent::{order, serve},
+    assert_outage,
+};
 
 const STOCK: &str = "
 CREATE TABLE stock (product INT PRIMARY KEY, count INT NOT NULL);
@@ -42,6 +45,24 @@ async fn server_wide_write_errors_count_as_outage() {
     }
     let found = classify(1451).await;
     assert!(matches!(found, PhaseTwoError::Stuck { .. }), "{found:?}");
+}
+
+#[tokio::test]
+async fn refused_login_counts_as_outage() {
+    let f = Fixture::new("").await;
+    let (_, user) = f.url.rsplit_once('/').expect("a database");
+    let url = f.url.replace("root@", &format!("{user}@"));
+    for (change, cause) in [
+        (format!("CREATE USER {user}"), "to database"),
+        (format!("ALTER USER {user} ACCOUNT LOCK"), "is locked"),
+        (
+            format!("ALTER USER {user} IDENTIFIED BY 'new' ACCOUNT UNLOCK"),
+            "using password",
+        ),
+    ] {
+        f.execute(&change).await;
+        assert_outage::<sqlx::MySql>(&url, cause).await;
+    }
 }
 
 /// A server is read-only during a failover. An unavailable database is retried indefinitely,

@@ -7,13 +7,13 @@ use sqlx::Connection as _;
 use super::{
     BranchKey, Fixture, PhaseTwoError, UndoPolicy, phase_two, proxy,
     registrar::{Event, TestRegistrar},
-    xid,
+    unprivileged, xid,
 };
 use crate::{
     AtPool, Error,
     store::{
         phase_two::{finish::Ended, ledger},
-        tests::{TestDatabase as _, xa::ends},
+        tests::{TestDatabase as _, assert_outage, xa::ends},
         xa::open::KeepsOpen as _,
     },
 };
@@ -186,6 +186,31 @@ async fn phase_two_treats_read_only_server_as_unavailable() {
 }
 
 #[tokio::test]
+async fn refused_login_counts_as_outage() {
+    let (f, _, role) = unprivileged("", |builder| builder).await;
+    let (_, database) = f.url.rsplit_once('/').expect("the URL has a database");
+    // A database cannot disallow connections to itself.
+    let other = Fixture::new("").await;
+    for (change, cause) in [
+        (
+            format!("REVOKE CONNECT ON DATABASE {database} FROM PUBLIC"),
+            "permission denied",
+        ),
+        (
+            format!("ALTER DATABASE {database} ALLOW_CONNECTIONS false"),
+            "not currently accepting",
+        ),
+        (
+            format!("ALTER ROLE {role} NOLOGIN"),
+            "not permitted to log in",
+        ),
+    ] {
+        other.execute(&change).await;
+        assert_outage::<sqlx::Postgres>(&f.url, cause).await;
+    }
+}
+
+#[tokio::test]
 async fn sqlstates_are_classified_as_outages_or_failures() {
     let f = Fixture::new("").await;
     for (code, is_outage) in [
@@ -201,6 +226,10 @@ async fn sqlstates_are_classified_as_outages_or_failures() {
         ("54000", false),
         ("57014", false),
         ("58P01", false),
+        // A function may raise the codes of a refused login for its own reasons.
+        ("28000", false),
+        ("42501", false),
+        ("55000", false),
     ] {
         let raise = format!("DO $$ BEGIN RAISE EXCEPTION 'x' USING ERRCODE = '{code}'; END $$");
         let error = sqlx::raw_sql(sqlx::AssertSqlSafe(raise))
