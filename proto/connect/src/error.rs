@@ -2,7 +2,10 @@
 
 use std::fmt;
 
-use sqlx::{mysql::MySqlDatabaseError, postgres::PgDatabaseError};
+use sqlx::{
+    mysql::MySqlDatabaseError,
+    postgres::{PgDatabaseError, PgSeverity},
+};
 
 /// What the live check has found wrong with a database.
 #[derive(Debug)]
@@ -49,6 +52,23 @@ impl fmt::Display for Problem {
             ),
         }
     }
+}
+
+/// Whether the server has rejected the credentials, or has closed the database to this user.
+#[must_use]
+pub fn is_refused_login(error: &sqlx::Error) -> bool {
+    let sqlx::Error::Database(error) = error else {
+        return false;
+    };
+    if let Some(error) = error.try_downcast_ref::<PgDatabaseError>() {
+        // The role or its password is rejected, it lacks CONNECT, or the database allows no
+        // connections. A statement can fail with the same codes, but that is not fatal.
+        return error.severity() == PgSeverity::Fatal
+            && matches!(error.code(), "28000" | "28P01" | "42501" | "55000");
+    }
+    // With 1044, the user has no access to the database.
+    let error = error.try_downcast_ref::<MySqlDatabaseError>();
+    error.is_some_and(|error| error.number() == 1044 || is_mysql_login_error(error.number()))
 }
 
 /// Whether MySQL or MariaDB reports a failed login with this error number.

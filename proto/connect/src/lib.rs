@@ -20,7 +20,7 @@ mod url;
 
 pub use self::{
     driver::{Driver, Login},
-    error::{Problem, explain, is_mysql_login_error},
+    error::{Problem, explain, is_mysql_login_error, is_refused_login},
     probe::{HAS_IDENTITY, Health, Probe, Server},
     secrets::Secrets,
     url::{Authorities, DatabaseUrl, Kind, TlsMode},

@@ -16,7 +16,6 @@ pub(super) const CON_COUNT_ERROR: u16 = 1040;
 pub(super) const CTE_MAX_RECURSION_DEPTH: u16 = 3636;
 pub(super) const DATA_OUT_OF_RANGE: u16 = 1264;
 pub(super) const DATA_TOO_LONG: u16 = 1406;
-pub(super) const DBACCESS_DENIED: u16 = 1044;
 pub(super) const DISK_FULL: u16 = 1021;
 pub(super) const DUP_ENTRY: u16 = 1062;
 pub(super) const ERROR_DURING_COMMIT: u16 = 1180;

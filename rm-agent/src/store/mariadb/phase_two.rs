@@ -15,6 +15,7 @@ mod table;
 mod write;
 mod xa;
 
+use accede_connect::is_refused_login;
 use futures_util::{TryStreamExt as _, future::BoxFuture};
 use sqlx::{Executor as _, MySql, Row as _, mysql::MySqlRow};
 
@@ -40,7 +41,7 @@ pub(super) fn failure(error: &sqlx::Error) -> PhaseTwoError {
         return PhaseTwoError::of_driver(error);
     };
     match number {
-        number if is_outage(number) || is_refused_login(number) => {
+        number if is_outage(number) || is_refused_login(error) => {
             PhaseTwoError::Unavailable { reason }
         }
         codes::LOCK_WAIT_TIMEOUT | codes::LOCK_DEADLOCK => PhaseTwoError::Failed {
@@ -86,12 +87,6 @@ const fn is_outage(number: u16) -> bool {
         // The server hangs: a wait for a row lock would have timed out much earlier.
         | codes::STATEMENT_TIMEOUT | codes::QUERY_TIMEOUT
     )
-}
-
-/// Whether the server does not let the agent in, as during a password rotation. The branch needs no
-/// repair, and finishes once the login works again.
-const fn is_refused_login(number: u16) -> bool {
-    number == codes::DBACCESS_DENIED || accede_connect::is_mysql_login_error(number)
 }
 
 /// Sends SQL that begins with START TRANSACTION, and returns the last row that it produces.

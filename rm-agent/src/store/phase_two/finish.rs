@@ -61,7 +61,7 @@ pub(crate) enum UndoPolicy {
 /// Why a branch was not finished.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum PhaseTwoError {
-    /// The database is unreachable, through no fault of the branch. Retry.
+    /// The database is unreachable or refuses the login, through no fault of the branch. Retry.
     #[error("the database cannot be reached: {reason}")]
     Unavailable {
         /// The connection error.
@@ -95,7 +95,7 @@ impl PhaseTwoError {
         }
     }
 
-    /// Classifies an error that comes from the driver rather than from the database.
+    /// Classifies an error of the driver, or of a database whose kind is unknown.
     pub(crate) fn of_driver(error: &sqlx::Error) -> Self {
         let reason = error.to_string();
         match error {
@@ -105,6 +105,7 @@ impl PhaseTwoError {
             | sqlx::Error::PoolTimedOut
             | sqlx::Error::PoolClosed
             | sqlx::Error::WorkerCrashed => Self::Unavailable { reason },
+            _ if accede_connect::is_refused_login(error) => Self::Unavailable { reason },
             _ => Self::Failed { reason },
         }
     }

@@ -192,7 +192,7 @@ impl OwnTables for Postgres {
         let server_error = server_error.try_downcast_ref::<sqlx::postgres::PgDatabaseError>()?;
         match sql_state(error)?.as_str() {
             _ if server_error.routine() == Some("check_enable_rls") => Some(Refusal::RowSecurity),
-            codes::INSUFFICIENT_PRIVILEGE => Some(Refusal::Privilege {
+            codes::INSUFFICIENT_PRIVILEGE if !is_outage => Some(Refusal::Privilege {
                 find_grantee: "SELECT quote_ident(current_user)",
             }),
             codes::READ_ONLY_SQL_TRANSACTION => Some(Refusal::ReadOnly),

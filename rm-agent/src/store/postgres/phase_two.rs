@@ -17,11 +17,7 @@ mod table;
 mod xa;
 
 use futures_util::future::BoxFuture;
-use sqlx::{
-    Postgres, Row as _,
-    error::ErrorKind,
-    postgres::{PgDatabaseError, PgRow, PgSeverity},
-};
+use sqlx::{Postgres, Row as _, error::ErrorKind, postgres::PgRow};
 
 pub(crate) use batch::roll_back_batch;
 #[cfg(test)]
@@ -64,23 +60,6 @@ fn is_outage(code: &str) -> bool {
         || matches!(code, codes::READ_ONLY_SQL_TRANSACTION | codes::IO_ERROR)
 }
 
-/// Whether the server rejects the agent's credentials, or has closed the database to it. The branch
-/// needs no repair then. A statement can fail with the same codes, but that is not fatal.
-fn is_refused_login(error: &sqlx::Error) -> bool {
-    let error = error.as_database_error();
-    let Some(error) = error.and_then(|error| error.try_downcast_ref::<PgDatabaseError>()) else {
-        return false;
-    };
-    error.severity() == PgSeverity::Fatal
-        && matches!(
-            error.code(),
-            codes::INVALID_AUTHORIZATION_SPECIFICATION
-                | codes::INVALID_PASSWORD
-                | codes::INSUFFICIENT_PRIVILEGE
-                | codes::OBJECT_NOT_IN_PREREQUISITE_STATE
-        )
-}
-
 /// The database's message alone. sqlx appends a line number of PostgreSQL's source code.
 fn message(error: &sqlx::Error) -> String {
     match error.as_database_error() {
@@ -102,7 +81,7 @@ pub(super) fn failure(error: &sqlx::Error) -> PhaseTwoError {
         code if is_outage(code) && !is_malformed_parameter(error) => {
             PhaseTwoError::Unavailable { reason }
         }
-        _ if is_refused_login(error) => PhaseTwoError::Unavailable { reason },
+        _ if accede_connect::is_refused_login(error) => PhaseTwoError::Unavailable { reason },
         _ if reason.contains(ALTERED_MEANWHILE) => PhaseTwoError::Failed {
             reason: format!("{ALTERED_MEANWHILE}; the agent will retry"),
         },

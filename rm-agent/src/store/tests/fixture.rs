@@ -256,15 +256,21 @@ impl<DB: TestDatabase> Fixture<DB> {
     }
 }
 
-/// Asserts that a commit and a rollback on new connections to `url` report an outage, which the
-/// coordinator retries without a limit.
+/// Asserts that a refused login at `url` is an outage for commits, rollbacks, handlers and the
+/// relay, so that they are retried without a limit.
 pub(in crate::store) async fn assert_outage<DB: TestDatabase>(url: &str, cause: &str) {
     let builder = AtPool::<DB>::builder(url).resource("test-db");
     let pool = builder.build(Arc::new(TestRegistrar::default()));
     let pool = pool.expect("no connection is needed yet");
     let commit = ledger::delete_undo(&pool, &[key(1)]).await;
     let rollback = roll_back_as_agents_do(&pool, key(2), true).await;
-    for result in [commit.map(drop), rollback] {
+    let login = pool.phase_two().acquire().await.expect_err(cause);
+    assert!(
+        DB::refusal(&login).is_none(),
+        "the relay would stop: {login}"
+    );
+    let handler = Err(PhaseTwoError::of_driver(&login));
+    for result in [commit.map(drop), rollback, handler] {
         assert!(
             matches!(&result, Err(PhaseTwoError::Unavailable { reason }) if reason.contains(cause)),
             "{cause}: {result:?}"

@@ -216,7 +216,11 @@ impl BranchLookup {
         let send = self.pooled.first(pool, |connection, _| {
             Box::pin(sqlx::raw_sql(AssertSqlSafe(message.clone())).execute(connection))
         });
-        let mut ended = send.await.map(drop);
+        let mut ended = match send.await {
+            // Reconnecting has failed, so the error's code says nothing about the branch.
+            Err(error) if self.pooled.is_closed() => return Err(error.into()),
+            ended => ended.map(drop),
+        };
         let state = ended.as_ref().err().and_then(sql_state);
         if state.as_deref() == Some(codes::INSUFFICIENT_PRIVILEGE) && self.pool.sessions_stay() {
             ended = self.run_as_owner(message).await;

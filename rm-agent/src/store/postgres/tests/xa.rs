@@ -88,6 +88,38 @@ async fn another_role_cannot_finish_prepared_branch() {
 }
 
 #[tokio::test]
+async fn prepared_branch_commits_after_its_role_was_locked_out() {
+    let g = XaFixture::new().await;
+    let (_, database) = g.f.url.rsplit_once('/').expect("a name");
+    let role = format!("{database}_role");
+    g.f.execute(&format!(
+        "CREATE ROLE {role} LOGIN; GRANT ALL ON ALL TABLES IN SCHEMA public TO {role}"
+    ))
+    .await;
+    let url = g.f.url.replace("postgres@", &format!("{role}@"));
+    let pool = g.f.another(&url, |builder| builder);
+    prepare(&pool.xa(), 1, TAKE).await.expect("prepared");
+    // The commit finds this connection in the cache, and must replace it.
+    let cached = pool.acquire_for_phase_two().await.expect("connects");
+    g.f.execute(&format!(
+        "REVOKE CONNECT ON DATABASE {database} FROM PUBLIC;
+         SELECT pg_terminate_backend(pid, 5000) FROM pg_stat_activity WHERE usename = '{role}'"
+    ))
+    .await;
+    drop(cached);
+
+    let result = g.commit_by(&pool, 1).await;
+    assert!(
+        matches!(result, Err(PhaseTwoError::Unavailable { .. })),
+        "{result:?}"
+    );
+    g.f.execute(&format!("GRANT CONNECT ON DATABASE {database} TO {role}"))
+        .await;
+    g.commit_by(&pool, 1).await.expect("committed");
+    assert_eq!(g.stock().await, TAKEN);
+}
+
+#[tokio::test]
 async fn branches_recover_after_fence_statement_is_deallocated() {
     let g = XaFixture::with(|builder| builder.max_connections(1)).await;
     let mut number = 0;
