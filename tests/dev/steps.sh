@@ -13,10 +13,9 @@ pause() { read -rt "$1" -u "$silent_pipe" || true; }
 
 # A second run would delete the logs and results of the first, whose steps would then be reported as failed.
 lock_logs() {
-    local lock
     mkdir -p "$(dirname "$logs")"
-    exec {lock}>"$logs.lock"
-    flock --nonblock "$lock" && return
+    exec {logs_lock}>"$logs.lock"
+    flock --nonblock "$logs_lock" && return
     say "error: another run of ./dev keeps its logs in $logs; wait until it has ended, or use a second clone"
     return 1
 }
@@ -78,7 +77,11 @@ run_step() {
     shift
     limit=$(time_limit "$name")
     if [ "$name" = build ]; then interval=15; fi
-    "$@" >"$(log_of "$name")" 2>&1 </dev/null &
+    {
+        # A test's own database server may still be shutting down when the next run begins.
+        exec {logs_lock}>&-
+        "$@"
+    } >"$(log_of "$name")" 2>&1 </dev/null &
     work=$!
     while kill -0 "$work" 2>/dev/null && [ $((SECONDS - began)) -lt "$limit" ]; do
         pause 0.2
