@@ -36,7 +36,10 @@ class Servers:
         self.replicas = [f"http://127.0.0.1:{self._port()}" for _ in range(replicas)]
         self.service = self.replicas[0]
         self._start_coordinators([self.peer.url, self.service], secret)
-        owner = self._create_database()
+        # An unoptimized proxy takes up to a second for each SCRAM login, and a large rush needs
+        # dozens at once. It therefore uses the role whose password the server does not check.
+        role = "postgres" if replicas > 1 else "app"
+        owner = self._create_database(role)
         until("a leader", self._leader)
         port, http = self._port(), self._port()
         listen = ["--listen", f"127.0.0.1:{port}", "--http-listen", f"127.0.0.1:{http}"]
@@ -44,12 +47,9 @@ class Servers:
         flags = ["--mode", self.mode, "--lock-wait", "30s", *listen]
         if self.mode == "held":
             flags += ["--reads", "wait"]
-        # An unoptimized proxy takes up to a second for each SCRAM login. A large rush fills its own
-        # pool at once, which would time out, so AT then uses the role that needs no password.
-        agent = self._direct if replicas > 1 and self.mode == "at" else owner
-        self._start("proxy", [self._daemon, "proxy", agent, *flags])
+        self._start("proxy", [self._daemon, "proxy", owner, *flags])
         until("the proxy", lambda: web.get(f"http://127.0.0.1:{http}/readyz") == 200)
-        database = urlsplit(owner)._replace(netloc=f"app:secret@127.0.0.1:{port}").geturl()
+        database = urlsplit(owner)._replace(netloc=f"{role}:secret@127.0.0.1:{port}").geturl()
         settings = {
             "DATABASE_URL": database,
             "WEBHOOK_SECRET": secret,
@@ -111,13 +111,13 @@ class Servers:
             }
             self._start(name, [self._daemon, "serve"], settings)
 
-    def _create_database(self) -> str:
+    def _create_database(self, role: str) -> str:
         """Returns its URL for the owner of its tables."""
         server, name = os.environ["ACCEDE_TEST_DIRECT_URL"], f"scenarios_{os.getpid()}"
-        psql(server, "--command", f"CREATE DATABASE {name} OWNER app")
+        psql(server, "--command", f"CREATE DATABASE {name} OWNER {role}")
         direct = urlsplit(server)._replace(path=f"/{name}")
         self._direct = direct.geturl()
-        owner = direct._replace(netloc=f"app:secret@127.0.0.1:{direct.port}").geturl()
+        owner = direct._replace(netloc=f"{role}:secret@127.0.0.1:{direct.port}").geturl()
         psql(owner, "--file", str(Path(__file__).with_name("schema.sql")))
         self.accede("schema", "create", owner)
         if self.mode == "at":
