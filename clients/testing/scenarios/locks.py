@@ -98,10 +98,18 @@ def a_transaction_that_begins_after_its_lock_is_lost_writes_nothing(world: World
 
 @scenario
 def a_lock_whose_renewals_get_no_response_is_lost(world: World) -> None:
-    name = unique()
+    name, successors = unique(), list[Future[list[str]]]()
+
+    def take_over() -> None:
+        successors.append(threads.submit(_errors, world, _lock(name, wait=60)))
+        successors[0].result()
+
     world.network.lose_requests("Locks/Renew")
-    successor = catch(_is_granted(world, _lock(name, wait=60)))
-    same(_errors(world, _lock(name, successor, term=2))[-1:], ["LockLostError"])
+    holder = _lock(name, catch(world.meanwhile(take_over)), term=2)
+    same(_errors(world, holder)[-1:], ["LockLostError"])
+    # The loss can cancel the holder's call, while its successor still waits for the lock.
+    for successor in successors:
+        same(successor.result(), [])
 
 
 @scenario
