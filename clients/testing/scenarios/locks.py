@@ -108,6 +108,7 @@ def a_lock_whose_renewals_get_no_response_is_lost(world: World) -> None:
     holder = _lock(name, catch(world.meanwhile(take_over)), term=2)
     same(_errors(world, holder)[-1:], ["LockLostError"])
     # The loss can cancel the holder's call, while its successor still waits for the lock.
+    # On a slow machine it can even come before that call, and then there is no successor.
     for successor in successors:
         same(successor.result(), [])
 

@@ -37,7 +37,7 @@ class Servers:
         self.service = self.replicas[0]
         self._start_coordinators([self.peer.url, self.service], secret)
         # An unoptimized proxy takes up to a second for each SCRAM login, and a large rush needs
-        # dozens at once. It therefore uses the role whose password the server does not check.
+        # dozens at once. It therefore uses the superuser, whose password the server does not check.
         role = "postgres" if replicas > 1 else "app"
         owner = self._create_database(role)
         until("a leader", self._leader)
