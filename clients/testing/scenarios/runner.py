@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import argparse
 import importlib
+import os
 import re
 import sys
 import tempfile
@@ -17,9 +18,17 @@ from servers import Servers
 from vocabulary import SCENARIOS
 from world import World
 
-_MAX_FAILURES = 5
-# The table is last, because it ends by killing a coordinator.
-_MODULES = ["actions", "callbacks", "failed_calls", "keys", "locks", "sagas", "table"]
+# The listed differences of a release must not end its run.
+_MAX_FAILURES = 5 + int(os.environ.get("ACCEDE_TEST_DIFFERENCES", "0"))
+
+
+def import_scenarios(mode: str) -> None:
+    """Imports all modules in this folder, where `released` may have put those of a release."""
+    modules = {file.stem for file in Path(__file__).parent.glob("*.py")}
+    reads = ["reads"] if mode == "held" else []
+    # The table is last, because it ends by killing a coordinator.
+    for module in [*reads, *sorted(modules - {"reads", "runner", "table"}), "table"]:
+        importlib.import_module(module)
 
 
 def play(world: World, scenarios: Mapping[str, Callable[[World], None]], only: str) -> int:
@@ -50,10 +59,10 @@ def main() -> None:
     parser.add_argument("--mode", choices=["at", "held"], default="at", help="the proxy's mode")
     parser.add_argument("--checks", choices=["all", "warn"], default="all", help="ACCEDE_CHECKS")
     parser.add_argument("--rush", action="store_true", help="send 100 orders to two replicas")
+    parser.add_argument("--async-hooks", action="store_true", help="hooks start as tasks")
     parser.add_argument("command", nargs=argparse.REMAINDER, help="starts the service")
     arguments = parser.parse_args()
-    for module in ["reads", *_MODULES] if arguments.mode == "held" else _MODULES:
-        importlib.import_module(module)
+    import_scenarios(arguments.mode)
     with ExitStack() as exits:
         home = Path(exits.enter_context(tempfile.TemporaryDirectory(prefix="accede-scenarios-")))
         servers = Servers(home, exits, arguments.mode, arguments.checks)
@@ -64,7 +73,8 @@ def main() -> None:
                 print(f"{log.name}:", servers.log(log.stem)[-3000:], sep="\n")
             raise
         scenarios = rush.LARGE if arguments.rush else SCENARIOS
-        sys.exit(1 if play(World(servers), scenarios, arguments.only) else 0)
+        world = World(servers, arguments.async_hooks)
+        sys.exit(1 if play(world, scenarios, arguments.only) else 0)
 
 
 if __name__ == "__main__":

@@ -12,6 +12,7 @@ from pathlib import Path
 from urllib.parse import urlsplit
 
 import web
+from database import Database
 from network import Network
 from processes import Processes, psql, until
 from provider import Provider
@@ -24,7 +25,7 @@ class Servers:
         self.home, self.mode, self.checks = home, mode, checks
         self.peer, self.network = web.Peer(), Network()
         self.provider = Provider(self.peer)
-        self._processes = Processes(home, exits)
+        self._processes, self._exits = Processes(home, exits), exits
         self._daemon = os.environ["ACCEDE_TEST_DAEMON"]
         self.secret = os.urandom(32)
         self._port = self._processes.port
@@ -36,8 +37,8 @@ class Servers:
         self.replicas = [f"http://127.0.0.1:{self._port()}" for _ in range(replicas)]
         self.service = self.replicas[0]
         self._start_coordinators([self.peer.url, self.service], secret)
-        # An unoptimized proxy takes up to a second for each SCRAM login, and a large rush needs
-        # dozens at once. It therefore uses the superuser, whose password the server does not check.
+        # lib/pq demands 1,000 SCRAM iterations, which are slow in an unoptimized proxy. A large
+        # rush needs dozens of logins at once, so it uses the superuser, who needs no password.
         role = "postgres" if replicas > 1 else "app"
         owner = self._create_database(role)
         until("a leader", self._leader)
@@ -71,7 +72,7 @@ class Servers:
         ).stdout
 
     def sql(self, statement: str) -> str:
-        return psql(self._direct, "--command", statement)
+        return self._database.sql(statement)
 
     def kill_leader(self) -> None:
         self._processes.stop(until("a leader", self._leader))
@@ -116,7 +117,7 @@ class Servers:
         server, name = os.environ["ACCEDE_TEST_DIRECT_URL"], f"scenarios_{os.getpid()}"
         psql(server, "--command", f"CREATE DATABASE {name} OWNER {role}")
         direct = urlsplit(server)._replace(path=f"/{name}")
-        self._direct = direct.geturl()
+        self._database = Database(direct.geturl(), self._exits)
         owner = direct._replace(netloc=f"{role}:secret@127.0.0.1:{direct.port}").geturl()
         psql(owner, "--file", str(Path(__file__).with_name("schema.sql")))
         self.accede("schema", "create", owner)

@@ -18,7 +18,8 @@ Step = list[Any]
 
 
 class World:
-    def __init__(self, servers: Servers) -> None:
+    def __init__(self, servers: Servers, has_async_hooks: bool) -> None:
+        self._has_async_hooks = has_async_hooks
         self.servers, self.peer = servers, servers.peer
         self.network, self.provider = servers.network, servers.provider
         self.has_all_checks = servers.checks == "all"
@@ -37,7 +38,12 @@ class World:
 
     def run(self, *steps: Step) -> list[str]:
         """Runs steps in a request without an XID, and returns the notes and the error."""
-        return self.send(list(steps)).result()
+        result = self.send(list(steps)).result()
+        for step in steps:
+            # Outside a transaction, such a hook starts at once, but may end after the response.
+            if self._has_async_hooks and step[0] == "after_commit":
+                self.await_entry(step[1])
+        return result
 
     def call(self, xid: str, *steps: Step) -> web.Response:
         return self.send(list(steps), {"x-accede-xid": xid})
@@ -73,19 +79,35 @@ class World:
 
         return ["call", self.peer.route(handle), []]
 
+    def _ask(self, method: str, **request: object) -> dict[str, Any]:
+        """Calls the coordinator directly, which is much cheaper than starting the CLI."""
+        url = f"{self.servers.coordinators[0]}/accede.v1.{method}"
+
+        def served() -> web.Response | None:
+            response = web.post(url, json.dumps(request).encode())
+            return None if b"NOT_LEADER" in response.body else response
+
+        response = until("a leader", served)
+        assert response.status == 200, response
+        return dict(json.loads(response.body))
+
     def begin(self) -> str:
-        return self.servers.accede("tx", "begin").strip()
+        begun = self._ask("Transactions/Begin", name="runner", timeoutMs=60_000)
+        return f"{int(begun['xid']):016x}"
 
     def commit(self, xid: str) -> None:
-        self.servers.accede("tx", "commit", xid)
+        outcome = self._ask("Transactions/Commit", xid=str(int(xid, 16)))
+        assert outcome.get("decision") == "DECISION_COMMIT", outcome
 
     def roll_back(self, xid: str) -> None:
-        self.servers.accede("tx", "rollback", xid, "--wait")
+        self.decide_to_roll_back(xid)
+        assert self.ending(xid, seconds=30) == "ROLLED_BACK"
 
     def decide_to_roll_back(self, xid: str) -> None:
-        self.servers.accede("tx", "rollback", xid)
+        outcome = self._ask("Transactions/RollBack", xid=str(int(xid, 16)))
+        assert outcome.get("decision") == "DECISION_ROLL_BACK", outcome
 
-    def ending(self, xid: str | None = None) -> str:
+    def ending(self, xid: str | None = None, seconds: float = 60) -> str:
         """Waits for COMMITTED or ROLLED_BACK, by default of the service's latest transaction."""
         number = int(xid, 16) if xid else self.network.responses("Transactions/Begin")[-1]["xid"]
         url = f"{self.servers.coordinators[0]}/accede.v1.Transactions/GetOutcome"
@@ -95,17 +117,20 @@ class World:
             status = str(outcome.get("status")).removeprefix("STATUS_")
             return status if status in ("COMMITTED", "ROLLED_BACK") else None
 
-        return until("the end of the transaction", final_status)
+        return until("the end of the transaction", final_status, seconds)
 
     def entries(self) -> set[str]:
         """The entries that remain once no branch is undecided."""
+        self._await_phase_two()
+        return self.entries_now()
+
+    def _await_phase_two(self) -> None:
         undecided = (
             "pg_prepared_xacts WHERE database = current_database()"
             if self.is_held
             else "undo_log WHERE log_status = 0"
         )
         until("phase two", lambda: not self.servers.sql(f"SELECT 1 FROM {undecided}"))
-        return self.entries_now()
 
     def entries_now(self) -> set[str]:
         return set(self.servers.sql("SELECT id FROM entry").split())
@@ -127,9 +152,11 @@ class World:
         )
 
     def reset(self) -> None:
+        # A scenario may end at its decision. Its rows must not appear or be undone in the next one.
+        self._await_phase_two()
         self.messages.clear()
         self.network.reset()
         self.provider.reset()
-        self.servers.sql(
-            "DELETE FROM entry; DELETE FROM account; INSERT INTO account VALUES ('ann', 100)"
-        )
+        self.servers.sql("DELETE FROM entry")
+        self.servers.sql("DELETE FROM account")
+        self.servers.sql("INSERT INTO account VALUES ('ann', 100)")

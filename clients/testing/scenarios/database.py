@@ -1,0 +1,35 @@
+"""The runner's own connection to the database."""
+
+from __future__ import annotations
+
+import subprocess
+import threading
+from contextlib import ExitStack
+
+_END = "end of the result:"
+
+
+class Database:
+    """One psql runs all statements, as Python has no driver and starting psql is expensive."""
+
+    def __init__(self, url: str, exits: ExitStack) -> None:
+        self._lock = threading.Lock()
+        command, pipe = ["psql", "-XqtA", url], subprocess.PIPE
+        self._psql = exits.enter_context(
+            subprocess.Popen(command, stdin=pipe, stdout=pipe, text=True)
+        )
+        exits.callback(self._psql.kill)
+
+    def sql(self, statement: str) -> str:
+        """Runs a single statement, and returns one line for each row."""
+        assert self._psql.stdout
+        rows: list[str] = []
+        with self._lock:
+            print(f"{statement};\n\\echo {_END} :SQLSTATE", file=self._psql.stdin, flush=True)
+            for line in self._psql.stdout:
+                if line == f"{_END} 00000\n":
+                    return "".join(rows).strip()
+                if line.startswith(_END):
+                    raise RuntimeError(f"{statement!r} failed with SQLSTATE {line.split()[-1]}")
+                rows.append(line)
+        raise RuntimeError(f"psql exited during {statement!r}")
