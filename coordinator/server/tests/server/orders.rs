@@ -1,5 +1,7 @@
 //! Tests that orders reach an agent after reconnects, failovers and restarts.
 
+use std::sync::Arc;
+
 use accede_proto::v1::{
     self, Action, RepairVerb, Status, branch_event, branch_finished::Result as End,
     branch_request::Body as RmBody,
@@ -57,6 +59,40 @@ async fn orders_of_a_disconnected_agent_are_resent_on_reconnect_or_to_another_ag
     other.finished(&order).await;
     tm.reaches(xid, Status::Committed).await;
     daemon.server.shutdown().await.expect("clean shutdown");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn status_agrees_with_itself_while_agents_come_and_go() {
+    let daemon = Arc::new(Daemon::start().await);
+    let mut operator = daemon.operator().await;
+    // With many resources, a status takes long enough for an agent to come or go meanwhile.
+    let names: Vec<String> = (0..accede_server::limits::RESOURCES_PER_AGENT)
+        .map(|number| format!("stock-{number}"))
+        .collect();
+    let shared = Arc::clone(&daemon);
+    let agents = tokio::spawn(async move {
+        let names: Vec<&str> = names.iter().map(String::as_str).collect();
+        for _ in 0..200 {
+            drop(Rm::connect(&shared, &names).await);
+        }
+    });
+    while !agents.is_finished() {
+        let status = soon(operator.get_status(v1::GetStatusRequest {})).await;
+        let status = status.expect("a status").into_inner();
+        // Every agent serves every resource.
+        for resource in &status.resources {
+            assert_eq!(
+                resource.attached_agents as usize,
+                status.agents.len(),
+                "{}",
+                resource.name
+            );
+        }
+        for agent in &status.agents {
+            assert_eq!(agent.resources.len(), status.resources.len());
+        }
+    }
+    agents.await.expect("every agent attaches");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
