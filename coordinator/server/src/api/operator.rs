@@ -27,7 +27,7 @@ use crate::{
     clock::{self, Moment, millis},
     cluster::route,
     context::ServerContext,
-    dispatch::orders::OrderLocation,
+    dispatch::orders::{AgentStatus, OrderLocation, ResourceOrders},
     limits::{LIST_DEFAULT, LIST_MOST},
     telemetry::metrics::{STATUSES, by_status},
     wire::{convert, refusal, row_locks},
@@ -45,15 +45,19 @@ impl OperatorService {
 
     fn status(&self) -> CoordinatorStatus {
         let context = &self.context;
+        // Read this first, or a new leader could report the state from before its epoch.
+        let leader = context.leader_epoch().is_some();
         let log = context.log.stats();
-        let (counts, resources, epoch) = {
+        let (counts, resources, epoch, mut orders) = {
             let state = context.state.read();
             let databases = state
                 .resources()
                 .map(|(name, database)| (name.clone(), Some(*database)));
             let actions = state.actions().map(|action| (action.clone(), None));
             let resources: Vec<_> = databases.chain(actions).collect();
-            (state.counts(), resources, state.epoch())
+            // While the state is locked, no agent can attach with a resource that is not listed.
+            let orders = context.orders.snapshot();
+            (state.counts(), resources, state.epoch(), orders)
         };
         let transactions: HashMap<String, u64> = STATUSES
             .iter()
@@ -64,7 +68,7 @@ impl OperatorService {
             version: env!("CARGO_PKG_VERSION").to_owned(),
             cluster_id: context.cluster.clone(),
             data_dir: context.config.log_location(),
-            leader: context.leader_epoch().is_some(),
+            leader,
             epoch: epoch.0,
             uptime_ms: millis(clock::now() - context.started),
             log_index: log.durable_index,
@@ -75,10 +79,13 @@ impl OperatorService {
             row_locks: counts.row_locks,
             waiting_requests: counts.waiting,
             workers: counts.workers,
-            agents: self.agents(),
+            agents: Self::agents(orders.agents),
             resources: resources
                 .into_iter()
-                .map(|(name, database)| self.resource(&name, database))
+                .map(|(name, database)| {
+                    let served = orders.resources.remove(&name).unwrap_or_default();
+                    Self::resource(&name, database, &served)
+                })
                 .collect(),
             log_bytes: log.segments * context.config.segment_bytes + log.snapshot_bytes,
             payload_bytes: counts.payload_bytes,
@@ -90,9 +97,9 @@ impl OperatorService {
         }
     }
 
-    fn agents(&self) -> Vec<AttachedAgent> {
-        let agents = self.context.orders.agents().into_iter();
+    fn agents(agents: Vec<AgentStatus>) -> Vec<AttachedAgent> {
         agents
+            .into_iter()
             .map(|agent| AttachedAgent {
                 name: agent.name,
                 agent: agent.agent.0,
@@ -107,13 +114,16 @@ impl OperatorService {
             .collect()
     }
 
-    fn resource(&self, name: &str, database: Option<core::DatabaseId>) -> ResourceStatus {
-        let (agents, waiting) = self.context.orders.of_resource(name);
+    fn resource(
+        name: &str,
+        database: Option<core::DatabaseId>,
+        served: &ResourceOrders,
+    ) -> ResourceStatus {
         ResourceStatus {
             name: name.to_owned(),
             database_id: database.map_or_else(Bytes::new, |id| Bytes::copy_from_slice(&id)),
-            attached_agents: u32::try_from(agents).unwrap_or(u32::MAX),
-            waiting_orders: u32::try_from(waiting).unwrap_or(u32::MAX),
+            attached_agents: u32::try_from(served.agents.len()).unwrap_or(u32::MAX),
+            waiting_orders: u32::try_from(served.waiting).unwrap_or(u32::MAX),
         }
     }
 

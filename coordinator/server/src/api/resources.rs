@@ -14,7 +14,7 @@ use super::{
 };
 use crate::{
     api::names,
-    dispatch::orders::{OrderLocation, Service},
+    dispatch::orders::OrderLocation,
     wire::{
         convert::{self, Checked},
         refusal,
@@ -48,18 +48,16 @@ impl OperatorService {
             },
         )
         .await;
+        let mut orders = self.context.orders.snapshot();
         let resources = names.into_iter().map(|(name, database)| {
-            let (_, waiting) = self.context.orders.of_resource(&name);
+            let served = orders.resources.remove(&name).unwrap_or_default();
             let (open_transactions, open_branches) = open.remove(&name).unwrap_or_default();
             ResourceUse {
                 database_id: id_on_wire(database),
-                agents: match self.context.orders.service(&name, None) {
-                    Service::By(agents) => agents,
-                    Service::Idle(_) => Vec::new(),
-                },
+                agents: served.agents,
                 open_transactions,
                 open_branches,
-                waiting_orders: u32::try_from(waiting).unwrap_or(u32::MAX),
+                waiting_orders: u32::try_from(served.waiting).unwrap_or(u32::MAX),
                 name: (*name).to_owned(),
             }
         });

@@ -30,7 +30,9 @@ use crate::{clock, dispatch::sessions::BranchSession, limits::ORDER_SILENCE};
 use window::Window;
 
 pub(crate) use promises::Promises;
-pub(crate) use status::{AgentStatus, OrderCounts, OrderLocation, Service};
+pub(crate) use status::{
+    AgentStatus, OrderCounts, OrderLocation, OrdersSnapshot, ResourceOrders, Service,
+};
 
 type Key = (Xid, BranchId);
 
@@ -374,7 +376,7 @@ impl Orders {
         Some(self.table.lock().agents.get(&agent)?.name.clone())
     }
 
-    pub(crate) fn agents(&self) -> Vec<AgentStatus> {
+    pub(crate) fn snapshot(&self) -> OrdersSnapshot {
         let now = clock::now();
         let table = self.table.lock();
         let mut agents: Vec<AgentStatus> = table
@@ -388,9 +390,19 @@ impl Orders {
                 open_orders: agent.open,
             })
             .collect();
+        let mut resources: HashMap<Resource, ResourceOrders> = HashMap::new();
+        for (resource, keys) in &table.unsent {
+            resources.entry(Arc::clone(resource)).or_default().waiting = keys.len();
+        }
         drop(table);
         agents.sort_by(|a, b| (&a.name, a.agent).cmp(&(&b.name, b.agent)));
-        agents
+        for agent in &agents {
+            for resource in &agent.resources {
+                let served = resources.entry(Arc::clone(resource)).or_default();
+                served.agents.push(agent.name.clone());
+            }
+        }
+        OrdersSnapshot { agents, resources }
     }
 
     /// Returns the number of a resource's attached agents, and the number of its unsent orders.

@@ -1,10 +1,25 @@
 //! The status that is reported for agents and orders.
 
-use std::time::Duration;
+use std::{collections::HashMap, time::Duration};
 
 use accede_core::{ProcessId, Resource};
 
 use super::Promises;
+
+/// The attached agents and the waiting orders at one moment, so that the parts of a report agree.
+pub(crate) struct OrdersSnapshot {
+    /// The agents, sorted by name.
+    pub(crate) agents: Vec<AgentStatus>,
+    /// The resources that have an agent or a waiting order.
+    pub(crate) resources: HashMap<Resource, ResourceOrders>,
+}
+
+/// The names of a resource's attached agents, and the number of its unsent orders.
+#[derive(Default)]
+pub(crate) struct ResourceOrders {
+    pub(crate) agents: Vec<String>,
+    pub(crate) waiting: usize,
+}
 
 /// An attached agent, for operators.
 #[derive(Clone, Debug, PartialEq, Eq)]
