@@ -96,18 +96,21 @@ async fn open(
         cluster_id: context.cluster.clone(),
         epoch: epoch.0,
     };
-    session.push(tag, branch_event::Body::Attached(attached));
+    let response = BranchEvent {
+        tag,
+        body: Some(branch_event::Body::Attached(attached)),
+    };
     let session = Arc::new(session);
     let names: Vec<&str> = resources.iter().map(|resource| &**resource).collect();
     tracing::info!(name, agent = agent.0, resources = ?names, "an agent attached");
-    // Register the agent for orders only after queuing the response to its opening frame, so that
-    // waiting orders follow that response on the stream.
     let served = match context.queue.is_rewound() {
         // The lost entries may have decided otherwise.
         true => &[],
         false => &resources[..],
     };
-    context.orders.attach(&session, name, None, served);
+    context
+        .orders
+        .attach(&session, name, None, served, Some(response));
     Some((session, resources))
 }
 

@@ -20,7 +20,7 @@ use std::{
 };
 
 use accede_core::{Attempt, BranchId, Epoch, Mode, Order, ProcessId, Resource, Xid};
-use accede_proto::TraceContext;
+use accede_proto::{TraceContext, v1::BranchEvent};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 use tonic::Status;
@@ -133,14 +133,21 @@ impl Orders {
 
     /// Registers a connected agent and sends it the waiting orders. Any earlier session of the same
     /// process is ended.
+    ///
+    /// `response` answers the agent's opening frame. It is queued while the table is locked, so it
+    /// precedes all orders, and an agent that has received it is in every later report.
     pub(crate) fn attach(
         &self,
         session: &Arc<BranchSession>,
         name: String,
         application: Option<Arc<str>>,
         resources: &[Resource],
+        response: Option<BranchEvent>,
     ) {
         let mut table = self.table.lock();
+        if let Some(response) = response {
+            session.output.push(response);
+        }
         let former = table.remove_agent(session.agent);
         for resource in resources {
             let agents = table.by_resource.entry(Arc::clone(resource)).or_default();

@@ -113,7 +113,13 @@ impl Peer {
         let (orders, mut known) = (&self.context.orders, self.resources.lock());
         if known.is_empty() {
             let application = Some(Arc::clone(&self.identity().owner));
-            orders.attach(&self.session, self.name().to_owned(), application, &[]);
+            orders.attach(
+                &self.session,
+                self.name().to_owned(),
+                application,
+                &[],
+                None,
+            );
         }
         if known.insert(Arc::clone(name), given.to_owned()).is_none() {
             orders.serve(self.session.agent, name);
