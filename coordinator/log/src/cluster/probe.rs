@@ -24,6 +24,13 @@ pub(super) struct ProbeResult {
 /// The running, reachable nodes of this cluster by id, including this node.
 pub(super) type Reachable = BTreeMap<u64, Hello>;
 
+/// Selects the running nodes of this node's cluster from `own` and `peers`.
+pub(super) fn reachable_among(own: &Hello, peers: Vec<Hello>) -> Reachable {
+    let all = peers.into_iter().chain([own.clone()]);
+    let ours = all.filter(|hello| hello.is_running && hello.has_same_lineage(own));
+    ours.map(|hello| (hello.node, hello)).collect()
+}
+
 impl Hello {
     /// Returns whether the two nodes' logs are compatible: they belong to the same cluster, and no
     /// restore or recovery has separated their histories (lineages).
@@ -93,10 +100,7 @@ impl Member {
     }
 
     pub(super) fn reachable(&self) -> Reachable {
-        let own = self.hello();
-        let all = self.reachable_peers().into_iter().chain([own.clone()]);
-        let ours = all.filter(|hello| hello.is_running && hello.has_same_lineage(&own));
-        ours.map(|hello| (hello.node, hello)).collect()
+        reachable_among(&self.hello(), self.reachable_peers())
     }
 
     /// Runs one probing task per peer, and starts or stops tasks as the set of names changes.

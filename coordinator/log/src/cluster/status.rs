@@ -5,6 +5,7 @@ use std::time::Duration;
 use super::Member;
 use super::electability::Electability;
 use super::election::leader_in;
+use super::probe::reachable_among;
 use super::truncation::VOTING_RESTRICTED;
 use super::view::View;
 use super::wire::Hello;
@@ -148,10 +149,7 @@ impl Member {
     /// Returns whether so many voters have lost all or part of their log that no leader can ever be elected.
     #[must_use]
     pub fn needs_recovery(&self) -> bool {
-        let own = self.hello();
-        let says_so =
-            |hello: &Hello| hello.needs_recovery && (!own.has_log || hello.has_same_lineage(&own));
-        own.needs_recovery || self.reachable_peers().iter().any(says_so)
+        any_needs_recovery(&self.hello(), &self.reachable_peers())
     }
 
     /// Sets a notice about this member that every member shows in the cluster status, in addition
@@ -164,7 +162,11 @@ impl Member {
     #[must_use]
     pub fn status(&self) -> Vec<MemberStatus> {
         let (view, own, probes) = (self.view(), self.hello(), self.0.probes.borrow().clone());
-        let (reachable, can_replace) = (self.reachable(), !self.needs_recovery());
+        // Roles and presence come from the same probes, so that they agree.
+        let answered = probes.values().flatten();
+        let peers: Vec<Hello> = answered.map(|probed| probed.hello.clone()).collect();
+        let can_replace = !any_needs_recovery(&own, &peers);
+        let reachable = reachable_among(&own, peers);
         let leader = leader_in(&view, &reachable).map(|hello| hello.node);
         // The probes may not show a new leader yet, so fall back to Raft's view. A probe from the
         // current term takes precedence, because it shows whether the leader has stepped down.
@@ -204,6 +206,12 @@ impl Member {
         }
         all
     }
+}
+
+fn any_needs_recovery(own: &Hello, peers: &[Hello]) -> bool {
+    let says_so =
+        |hello: &Hello| hello.needs_recovery && (!own.has_log || hello.has_same_lineage(own));
+    own.needs_recovery || peers.iter().any(says_so)
 }
 
 fn role(view: &View, node: Option<u64>, leader: Option<u64>) -> Role {
