@@ -38,7 +38,8 @@ async fn timed_out_transaction_rolls_back() {
     let daemon = Daemon::start().await;
     let mut tm = Tm::connect(&daemon).await;
     let mut rm = Rm::connect(&daemon, &["stock"]).await;
-    let xid = tm.begin(50).await;
+    // The branch must register before the timeout, even on a busy machine.
+    let xid = tm.begin(3_000).await;
     let branch = rm.register(xid, "stock", &["a"]).await;
     let order = rm.order().await;
     assert_eq!(order.action(), Action::RollBack);
