@@ -299,6 +299,11 @@ async fn begin_fails_when_too_many_begin_requests_are_unconfirmed() {
         .begin_patience(Duration::from_millis(200))
         .build()
         .unwrap();
+    client
+        .status()
+        .wait_for(|status| status.is_connected())
+        .await
+        .unwrap();
     client.ready().await.unwrap();
     let mut open = Vec::new();
     let error = loop {
@@ -314,6 +319,10 @@ async fn begin_fails_when_too_many_begin_requests_are_unconfirmed() {
     fake.script(|script| script.logs_begins = true);
     fake.log_quietly(open[9].xid().as_u64());
     fake.break_connections();
+    fake.until("a resent begin", |frames| {
+        frames.iter().any(|frame| frame.0 == 2 && is_begin(frame))
+    })
+    .await;
     open.push(client.begin(options()).await.unwrap());
     client.shutdown().await;
 }

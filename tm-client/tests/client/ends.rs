@@ -20,13 +20,7 @@ async fn on_commit(commit: OnCommit) -> (Fake, TransactionClient) {
         ..Script::default()
     })
     .await;
-    let client = builder(fake.url())
-        .decision_patience(Duration::from_millis(400))
-        .roll_back_patience(Duration::from_millis(400))
-        .outcome_patience(Duration::from_millis(400))
-        .build()
-        .unwrap();
-    client.ready().await.unwrap();
+    let client = crate::client(&fake).await;
     (fake, client)
 }
 
@@ -40,7 +34,15 @@ fn commits(fake: &Fake) -> usize {
 
 #[tokio::test]
 async fn unanswered_commit_is_unknown_and_its_outcome_can_be_queried() {
-    let (fake, client) = on_commit(OnCommit::Silent).await;
+    let fake = Fake::start().await;
+    fake.script(|script| script.commit = OnCommit::Silent);
+    // Only the requests that get no response have a short timeout.
+    let patience = Duration::from_millis(400);
+    let client = builder(fake.url())
+        .decision_patience(patience)
+        .build()
+        .unwrap();
+    client.ready().await.unwrap();
     let transaction = client.begin(options()).await.unwrap();
     let xid = transaction.xid();
     let error = transaction.commit().await.unwrap_err();
@@ -52,7 +54,12 @@ async fn unanswered_commit_is_unknown_and_its_outcome_can_be_queried() {
     // rollback.
     assert_eq!(fake.is_decided(xid.as_u64()), None);
     fake.script(|script| script.answers_outcome_queries = false);
-    let error = client.outcome(xid).await.unwrap_err();
+    let impatient = builder(fake.url())
+        .outcome_patience(patience)
+        .build()
+        .unwrap();
+    impatient.ready().await.unwrap();
+    let error = impatient.outcome(xid).await.unwrap_err();
     assert!(matches!(error, Error::OutcomeUnavailable { .. }), "{error}");
 }
 
