@@ -90,7 +90,12 @@ async fn full_disk_stops_acknowledgments_and_is_reported() -> anyhow::Result<()>
     let acks = Acks::default();
     let _agent = Agent::start(url.clone(), Default::default());
     let load = Load::start(&url, CLIENTS, Arc::clone(&acks))?;
-    tokio::time::sleep(Duration::from_millis(100)).await;
+    eventually(
+        "the load makes progress",
+        Duration::from_secs(30),
+        async || (!acks.lock().expect("not poisoned").is_empty()).then_some(()),
+    )
+    .await?;
     fs.set_faults(Faults {
         capacity: Some(0),
         ..Faults::default()
