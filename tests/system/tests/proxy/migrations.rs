@@ -118,7 +118,8 @@ async fn a_table_that_was_replaced_makes_the_undo_stuck() -> Result<()> {
 async fn write_to_a_row_that_an_undo_could_not_restore_is_refused() -> Result<()> {
     let (f, proxy) = start(&format!(
         "{ACCOUNT}; ALTER TABLE account ADD CONSTRAINT enough CHECK (balance > 10) NOT VALID;
-         CREATE TABLE search (id int PRIMARY KEY, query tsquery); INSERT INTO search VALUES (1, '')"
+         CREATE TABLE search (id int PRIMARY KEY, area circle);
+         INSERT INTO search VALUES (1, circle(point(0, 0), -1))"
     ))
     .await?;
     let xid = f.begin().await?;
@@ -128,7 +129,7 @@ async fn write_to_a_row_that_an_undo_could_not_restore_is_refused() -> Result<()
             "UPDATE account SET balance = 50",
             "NOT VALID constraint enough",
         ),
-        ("DELETE FROM search", "column query"),
+        ("DELETE FROM search", "column area"),
     ] {
         assert_eq!(client.run(sql).await?, "error 0A000, idle", "{sql}");
         assert!(client.error.contains(words), "{}", client.error);
