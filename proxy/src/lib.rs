@@ -35,6 +35,7 @@ mod upstream;
 
 use std::{
     net::SocketAddr,
+    pin::Pin,
     sync::{Arc, atomic::AtomicBool},
 };
 
@@ -175,6 +176,10 @@ impl std::fmt::Debug for Shared {
     }
 }
 
+/// Boxed, because each crate that awaits an `async fn` compiles it again, with all the tasks that
+/// it spawns.
+type Starting<'a> = Pin<Box<dyn Future<Output = Result<Proxy, Error>> + Send + 'a>>;
+
 impl Proxy {
     /// Starts to listen. `agent` serves the database of [`Config::url`] under the name `resource`.
     /// Neither the database nor the coordinator has to be up.
@@ -198,21 +203,23 @@ impl Proxy {
         Self::start_in_mode(config, Some(held), agent, resource).await
     }
 
-    async fn start_in_mode(
-        config: &Config,
-        held: Option<&HeldConfig>,
+    fn start_in_mode<'a>(
+        config: &'a Config,
+        held: Option<&'a HeldConfig>,
         agent: RmAgent,
-        resource: &str,
-    ) -> Result<Self, Error> {
-        let (shared, peer_listener) = Shared::new(config, held, agent.pool(resource)?).await?;
-        let shared = Arc::new(shared);
-        let proxy = Self::listen(config, Backend::Postgres(Arc::clone(&shared)), agent).await?;
-        if let Some(listener) = peer_listener {
-            let (stopping, tasks) = (shared.clients.stopping.clone(), &proxy.tasks);
-            let serve = move |peer| held::serve_peer(peer, Arc::clone(&shared));
-            tasks.spawn(listener.serve(stopping, tasks.clone(), serve));
-        }
-        Ok(proxy)
+        resource: &'a str,
+    ) -> Starting<'a> {
+        Box::pin(async move {
+            let (shared, peer_listener) = Shared::new(config, held, agent.pool(resource)?).await?;
+            let shared = Arc::new(shared);
+            let proxy = Self::listen(config, Backend::Postgres(Arc::clone(&shared)), agent).await?;
+            if let Some(listener) = peer_listener {
+                let (stopping, tasks) = (shared.clients.stopping.clone(), &proxy.tasks);
+                let serve = move |peer| held::serve_peer(peer, Arc::clone(&shared));
+                tasks.spawn(listener.serve(stopping, tasks.clone(), serve));
+            }
+            Ok(proxy)
+        })
     }
 
     /// Like [`start`](Self::start), for MySQL and MariaDB. [`Config::mode`] is ignored, because
@@ -231,40 +238,42 @@ impl Proxy {
         Self::listen(config, Backend::MySql(Arc::new(shared)), agent).await
     }
 
-    async fn listen(config: &Config, backend: Backend, agent: RmAgent) -> Result<Self, Error> {
-        match timeout(START_CHECK, backend.check()).await {
-            Ok(Ok(()) | Err(accede_rm_agent::Error::Database { .. })) | Err(_) => {}
-            Ok(Err(error)) => return Err(error.into()),
-        }
-        let listener = Listener::bind(&config.listen).await?;
-        let (tasks, stopped) = (TaskTracker::new(), CancellationToken::new());
-        let http_address = match config.http_listen {
-            Some(address) => {
-                Some(monitoring::serve(address, &backend, &agent, stopped.clone()).await?)
+    fn listen(config: &Config, backend: Backend, agent: RmAgent) -> Starting<'_> {
+        Box::pin(async move {
+            match timeout(START_CHECK, backend.check()).await {
+                Ok(Ok(()) | Err(accede_rm_agent::Error::Database { .. })) | Err(_) => {}
+                Ok(Err(error)) => return Err(error.into()),
             }
-            None => None,
-        };
-        let (address, stopping) = (
-            listener.address().clone(),
-            backend.clients().stopping.clone(),
-        );
-        match backend.clone() {
-            Backend::Postgres(shared) => {
-                let serve = move |client| connection::serve(client, Arc::clone(&shared), false);
-                tasks.spawn(listener.serve(stopping, tasks.clone(), serve))
-            }
-            Backend::MySql(shared) => {
-                let serve = move |client| mysql::serve(client, Arc::clone(&shared));
-                tasks.spawn(listener.serve(stopping, tasks.clone(), serve))
-            }
-        };
-        Ok(Self {
-            backend,
-            agent,
-            tasks,
-            stopped,
-            address,
-            http_address,
+            let listener = Listener::bind(&config.listen).await?;
+            let (tasks, stopped) = (TaskTracker::new(), CancellationToken::new());
+            let http_address = match config.http_listen {
+                Some(address) => {
+                    Some(monitoring::serve(address, &backend, &agent, stopped.clone()).await?)
+                }
+                None => None,
+            };
+            let (address, stopping) = (
+                listener.address().clone(),
+                backend.clients().stopping.clone(),
+            );
+            match backend.clone() {
+                Backend::Postgres(shared) => {
+                    let serve = move |client| connection::serve(client, Arc::clone(&shared), false);
+                    tasks.spawn(listener.serve(stopping, tasks.clone(), serve))
+                }
+                Backend::MySql(shared) => {
+                    let serve = move |client| mysql::serve(client, Arc::clone(&shared));
+                    tasks.spawn(listener.serve(stopping, tasks.clone(), serve))
+                }
+            };
+            Ok(Self {
+                backend,
+                agent,
+                tasks,
+                stopped,
+                address,
+                http_address,
+            })
         })
     }
 

@@ -88,7 +88,6 @@ impl ServerProxy {
         let (lobby, _) = Shared::new(&config, None, detached_pool(&config.url)?).await?;
         let listener = Listener::bind(&config.listen).await?;
         config.listen = listener.address().clone();
-        let stopping = lobby.clients.stopping.clone();
         let proxy = Arc::new(Self {
             config,
             held,
@@ -97,10 +96,15 @@ impl ServerProxy {
             databases: Mutex::default(),
             notices,
         });
-        let serving = Arc::clone(&proxy);
-        let serve = move |client| Arc::clone(&serving).serve(client);
-        tokio::spawn(listener.serve(stopping, TaskTracker::new(), serve));
+        Arc::clone(&proxy).spawn_listener(listener);
         Ok(proxy)
+    }
+
+    /// Neither generic nor async, so that the callers of `start` do not compile the sessions again.
+    fn spawn_listener(self: Arc<Self>, listener: Listener) {
+        let stopping = self.lobby.clients.stopping.clone();
+        let serve = move |client| Arc::clone(&self).serve(client);
+        tokio::spawn(listener.serve(stopping, TaskTracker::new(), serve));
     }
 
     /// Where clients connect.

@@ -1,8 +1,11 @@
 //! State shared by all request handlers.
 
-use std::sync::{
-    Arc,
-    atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
+use std::{
+    ops::Deref,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
+    },
 };
 
 use accede_core::{
@@ -59,7 +62,20 @@ pub(crate) struct LeaderEpoch {
 
 /// The daemon's components, shared by the request handlers, the task that writes commands to the
 /// log, and the HTTP endpoints.
-pub(crate) struct ServerContext {
+///
+/// The trait object halves this crate's compile time. Without it, the compiler walks all components
+/// for each handler's future, to prove that it is `Send`.
+pub(crate) struct ServerContext(Box<dyn Deref<Target = Components> + Send + Sync>);
+
+impl Deref for ServerContext {
+    type Target = Components;
+
+    fn deref(&self) -> &Components {
+        &self.0
+    }
+}
+
+pub(crate) struct Components {
     pub(crate) config: ServerConfig,
     pub(crate) cluster: Bytes,
     pub(crate) log: Log<Machine>,
@@ -119,7 +135,7 @@ impl ServerContext {
             .archive()
             .map(|archive| Archive::start(&archive, Arc::clone(&state), Arc::clone(&metrics)))
             .transpose()?;
-        Ok(Self {
+        let components = Box::new(Components {
             dtm_services: config.dtm_services()?,
             registries: Registries::read(&config)?,
             config,
@@ -151,7 +167,8 @@ impl ServerContext {
             leadership: watch::Sender::new(None),
             session_numbers: AtomicU64::new(0),
             names: tokio::sync::Mutex::new(()),
-        })
+        });
+        Ok(Self(Box::new(components)))
     }
 
     pub(crate) fn set_leader_epoch(&self, epoch: Option<Epoch>) {

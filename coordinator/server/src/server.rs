@@ -9,6 +9,7 @@ use std::{
 use accede_core::{Counts, State};
 use accede_log::{Log, OpenError};
 use axum::Router;
+use futures_util::future::BoxFuture;
 use parking_lot::RwLock;
 use tokio::{
     net::TcpListener,
@@ -30,7 +31,10 @@ use crate::{
     compat::{port::Port, registries::Registration},
     context::ServerContext,
     limits::{BEFORE_HANDOVER, DRAIN, LEADER_LOOK, TAKE_OFFICE},
-    net::listen::{self, ShutdownSignals},
+    net::{
+        guard,
+        listen::{self, ShutdownSignals},
+    },
     pipeline::{driver::Driver, machine::Machine, queue::Gate},
     telemetry::metrics::History,
 };
@@ -83,6 +87,131 @@ impl std::fmt::Debug for Server {
     }
 }
 
+/// A daemon whose log is open, and whose main port does not serve yet.
+///
+/// Its futures are boxed, because each crate that awaits an `async fn` compiles it again, with all
+/// the tasks that it spawns. The console is added between them, since its closure need not be `Send`.
+struct Opened {
+    context: Arc<ServerContext>,
+    listener: Arc<TcpListener>,
+    addr: SocketAddr,
+    calls: cluster::Calls,
+    broken: Arc<OnceLock<String>>,
+    driver: Driver,
+    signals: ShutdownSignals,
+    routes: Router,
+    health: Health,
+}
+
+impl Opened {
+    fn open(mut config: ServerConfig) -> BoxFuture<'static, Result<Self, Error>> {
+        Box::pin(async move {
+            config.check()?;
+            config.check_data_dir()?;
+            if !config.ignored.is_empty() {
+                let names = config.ignored.join(" ");
+                tracing::warn!(
+                    names,
+                    "ignored environment variables that are not daemon settings"
+                );
+            }
+            let access = Access::watch(&config)?;
+            let (listener, addr) = listen::bind(config.listen).await?;
+            let ports = Port::bind_all(&config).await?;
+            let calls = cluster::Calls::default();
+            let peers = join(&mut config, (&access, &calls), addr).await?;
+            // A daemon with peers closes its Seata and DTM ports again until it has caught up, so
+            // that those clients are refused and try the others.
+            let ports = peers.is_none().then_some(ports);
+            let state = Arc::new(RwLock::new(State::new()));
+            let broken = Arc::new(OnceLock::new());
+            let mut machine = Machine::new(Arc::clone(&state), Arc::clone(&broken));
+            machine.makes_spans = config.trace_endpoint.is_some();
+            let log = match &peers {
+                Some(peers) => open_shared(peers, machine, (&listener, addr), &access).await,
+                None => Log::open(config.log(), machine).await,
+            };
+            let log = log.map_err(|error| open_error(error, &broken))?;
+            let ports = match ports {
+                Some(ports) => ports,
+                None => Port::bind_all(&config).await?,
+            };
+            let context = Arc::new(ServerContext::new(
+                config,
+                log,
+                state,
+                peers,
+                Arc::clone(&access),
+            )?);
+            let driver = Driver::new(Arc::clone(&context));
+            let worker = LocalWorker::new(Arc::clone(&context), Owner::AllLeaders);
+            let signals = ShutdownSignals::default();
+            for port in ports {
+                port.open(Arc::clone(&context), Arc::clone(&worker), signals.clone());
+            }
+            let (routes, health) = http::routes(&context, worker).await?;
+            Ok(Self {
+                context,
+                listener,
+                addr,
+                calls,
+                broken,
+                driver,
+                signals,
+                routes,
+                health,
+            })
+        })
+    }
+
+    fn serve(self) -> BoxFuture<'static, Result<Server, Error>> {
+        let Self {
+            context,
+            listener,
+            addr,
+            calls,
+            broken,
+            driver,
+            signals,
+            routes,
+            health,
+        } = self;
+        let routes = guard::guarded(routes, context.config.listen.ip());
+        let idle = driver.idle();
+        calls.get_or_init(|| (routes.clone(), signals.clone()));
+        History::keep(&context);
+        let stop_driver = CancellationToken::new();
+        let driver_ended = CancellationToken::new();
+        let ended_guard = driver_ended.clone().drop_guard();
+        let stop = stop_driver.clone();
+        let served = Arc::clone(&context);
+        let leave = move || route::until_useless(Arc::clone(&served));
+        let server = Server {
+            driver: tokio::spawn(async move {
+                let _ended_guard = ended_guard;
+                driver.run(stop).await;
+            }),
+            acceptor: tokio::spawn(listen::accept(
+                listener,
+                routes,
+                Arc::clone(&context.access),
+                signals.clone(),
+                leave,
+            )),
+            registration: context.registries.register(&context.metrics),
+            context,
+            addr,
+            broken,
+            health,
+            signals,
+            stop_driver,
+            driver_ended,
+            idle,
+        };
+        Box::pin(server.await_leadership())
+    }
+}
+
 impl Server {
     /// Binds the address, opens the log and starts serving.
     ///
@@ -104,85 +233,14 @@ impl Server {
     /// # Errors
     /// The same as [`Server::start`].
     pub async fn start_with_console(
-        mut config: ServerConfig,
+        config: ServerConfig,
         console: impl FnOnce(Router) -> Router,
     ) -> Result<Self, Error> {
-        config.check()?;
-        config.check_data_dir()?;
-        if !config.ignored.is_empty() {
-            let names = config.ignored.join(" ");
-            tracing::warn!(
-                names,
-                "ignored environment variables that are not daemon settings"
-            );
+        let mut opened = Opened::open(config).await?;
+        if opened.context.config.has_console() {
+            opened.routes = console(opened.routes.clone().with_state(())).merge(opened.routes);
         }
-        let access = Access::watch(&config)?;
-        let (listener, addr) = listen::bind(config.listen).await?;
-        let ports = Port::bind_all(&config).await?;
-        let calls = cluster::Calls::default();
-        let peers = join(&mut config, (&access, &calls), addr).await?;
-        // A daemon with peers closes its Seata and DTM ports again until it has caught up, so that
-        // those clients are refused and try the others.
-        let ports = peers.is_none().then_some(ports);
-        let state = Arc::new(RwLock::new(State::new()));
-        let broken = Arc::new(OnceLock::new());
-        let mut machine = Machine::new(Arc::clone(&state), Arc::clone(&broken));
-        machine.makes_spans = config.trace_endpoint.is_some();
-        let log = match &peers {
-            Some(peers) => open_shared(peers, machine, (&listener, addr), &access).await,
-            None => Log::open(config.log(), machine).await,
-        };
-        let log = log.map_err(|error| open_error(error, &broken))?;
-        let ports = match ports {
-            Some(ports) => ports,
-            None => Port::bind_all(&config).await?,
-        };
-        let context = Arc::new(ServerContext::new(
-            config,
-            log,
-            state,
-            peers,
-            Arc::clone(&access),
-        )?);
-        let driver = Driver::new(Arc::clone(&context));
-        let idle = driver.idle();
-        let worker = LocalWorker::new(Arc::clone(&context), Owner::AllLeaders);
-        let signals = ShutdownSignals::default();
-        for port in ports {
-            port.open(Arc::clone(&context), Arc::clone(&worker), signals.clone());
-        }
-        let (routes, health) = http::routes(&context, worker, console).await?;
-        calls.get_or_init(|| (routes.clone(), signals.clone()));
-        History::keep(&context);
-        let stop_driver = CancellationToken::new();
-        let driver_ended = CancellationToken::new();
-        let ended_guard = driver_ended.clone().drop_guard();
-        let stop = stop_driver.clone();
-        let served = Arc::clone(&context);
-        let leave = move || route::until_useless(Arc::clone(&served));
-        let server = Self {
-            driver: tokio::spawn(async move {
-                let _ended_guard = ended_guard;
-                driver.run(stop).await;
-            }),
-            acceptor: tokio::spawn(listen::accept(
-                listener,
-                routes,
-                access,
-                signals.clone(),
-                leave,
-            )),
-            registration: context.registries.register(&context.metrics),
-            context,
-            addr,
-            broken,
-            health,
-            signals,
-            stop_driver,
-            driver_ended,
-            idle,
-        };
-        server.await_leadership().await
+        opened.serve().await
     }
 
     async fn await_leadership(mut self) -> Result<Self, Error> {

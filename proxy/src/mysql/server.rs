@@ -56,10 +56,16 @@ impl MySqlServerProxy {
         let served = Served::Many(Arc::<Announced>::clone(&databases));
         let shared = Arc::new(Shared::new(config, mysql, served)?);
         let listener = Listener::bind(&config.listen).await?;
-        let (address, stopping) = (listener.address().clone(), shared.clients.stopping.clone());
+        let address = listener.address().clone();
+        Self::spawn_listener(listener, shared);
+        Ok(Self { address, databases })
+    }
+
+    /// Not async, so that the callers of `start` do not compile the sessions again.
+    fn spawn_listener(listener: Listener, shared: Arc<Shared>) {
+        let stopping = shared.clients.stopping.clone();
         let serve = move |client| serve(client, Arc::clone(&shared));
         tokio::spawn(listener.serve(stopping, TaskTracker::new(), serve));
-        Ok(Self { address, databases })
     }
 
     /// Where clients connect.

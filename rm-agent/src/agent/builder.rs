@@ -4,6 +4,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use accede_link::session::{Credentials, SessionLimits, SessionOptions, normalize_addresses};
 use accede_proto::v1::Announce;
+use futures_util::future::BoxFuture;
 
 use super::{
     AgentLimits, Pools, RmAgent,
@@ -346,6 +347,15 @@ impl RmAgentBuilder {
     /// database is up but lacks Accede's tables; [`Error::OtherCluster`] if two databases belong to
     /// different clusters.
     pub async fn start(self) -> Result<RmAgent, Error> {
+        self.start_boxed().await
+    }
+
+    /// Without the box, each crate that starts an agent would compile the agent's tasks again.
+    fn start_boxed(self) -> BoxFuture<'static, Result<RmAgent, Error>> {
+        Box::pin(self.build_and_connect())
+    }
+
+    async fn build_and_connect(self) -> Result<RmAgent, Error> {
         let coordinators = self.check()?;
         let mut prepared = Prepared::new(&self.names().collect::<Vec<_>>());
         prepared.announce = self.endpoint.map(|endpoint| Announce {

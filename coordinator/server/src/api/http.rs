@@ -39,11 +39,10 @@ use crate::{
     net::{guard, json},
 };
 
-/// Builds all routes, and the status of the gRPC health checks.
+/// Builds all routes except for the console's, and the status of the gRPC health checks.
 pub(crate) async fn routes(
     context: &Arc<ServerContext>,
     worker: Arc<LocalWorker>,
-    console: impl FnOnce(Router) -> Router,
 ) -> Result<(Router, Health), Error> {
     let (health, health_service) = tonic_health::server::health_reporter();
     let reflection = tonic_reflection::server::Builder::configure()
@@ -91,15 +90,9 @@ pub(crate) async fn routes(
         ))
         .route_layer(from_fn(guard::only_grpc_or_json))
         .route_layer(from_fn(json::as_grpc));
-    let mut all = probes::routes(context)
+    let all = probes::routes(context)
         .merge(grpc.reset_fallback())
         .fallback(guard::unknown_path)
         .layer(from_fn_with_state(Arc::clone(context), access::check));
-    if context.config.has_console() {
-        all = console(all.clone().with_state(())).merge(all);
-    }
-    Ok((
-        guard::guarded(all, context.config.listen.ip()),
-        Health::new(health).await,
-    ))
+    Ok((all, Health::new(health).await))
 }
