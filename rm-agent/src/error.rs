@@ -400,6 +400,38 @@ impl Error {
     }
 }
 
+impl From<accede_at::Error> for Error {
+    fn from(error: accede_at::Error) -> Self {
+        match error {
+            accede_at::Error::Table {
+                table,
+                part,
+                advice,
+            } => Self::Table {
+                table,
+                part,
+                advice,
+            },
+            accede_at::Error::TableChanged { table } => Self::TableChanged { table },
+            accede_at::Error::Row { table, reason } => Self::Row { table, reason },
+            accede_at::Error::TooLarge { what, limit } => Self::TooLarge { what, limit },
+            accede_at::Error::OutOfBounds {
+                table,
+                column,
+                value,
+                lower,
+                upper,
+            } => Self::OutOfBounds {
+                table,
+                column,
+                value,
+                lower,
+                upper,
+            },
+        }
+    }
+}
+
 impl From<accede_brokers::Error> for Error {
     fn from(error: accede_brokers::Error) -> Self {
         Self::Configuration(error.to_string())

@@ -10,7 +10,6 @@
 
 mod action;
 mod agent;
-mod at;
 mod cancel_points;
 mod clock;
 mod context;
@@ -32,6 +31,7 @@ pub mod tcc;
 pub mod testkit;
 pub mod three_phase;
 
+use accede_at as at;
 /// Credentials for the connection to the coordinator.
 pub use accede_link::session::Credentials;
 pub use accede_link::{
@@ -45,7 +45,6 @@ pub use agent::{
     AgentLimits, AgentStatus, ResourceState, ResourceStatus, RmAgent, RmAgentBuilder,
     SessionLimits, SessionStatus,
 };
-pub use at::lock_name::describe_row_lock;
 pub use error::{Error, is_retryable};
 pub use global_lock::{global_lock, global_lock_within};
 #[doc(no_inline)]
@@ -59,6 +58,16 @@ pub use registrar::{
 #[doc(no_inline)]
 pub use sqlx;
 pub use store::tables::lease::Lease;
+
+/// Describes the row that a lock key refers to.
+///
+/// Returns `public.stock (7)` for a primary key, and
+/// `public.users users_email_key ('ann@example.org')` for a value in a unique index. A key in an
+/// unknown format is returned as text if it is text, and in hex otherwise.
+#[must_use]
+pub fn describe_row_lock(key: &[u8]) -> String {
+    at::lock_name::describe_row_lock(key)
+}
 
 /// Compiles the examples in docs/guides/xa.md as doctests.
 #[cfg(doctest)]

@@ -3,17 +3,16 @@
 use std::time::Duration;
 
 /// Maximum length of an SQL text that is analyzed, in bytes.
-pub const MAX_SQL_BYTES: usize = 64 * 1024 * 1024;
+pub const MAX_SQL_BYTES: usize = accede_at::limits::MAX_SQL_BYTES;
 
 /// Maximum number of words, values and symbols in such a text.
-pub const MAX_SQL_TOKENS: usize = 1024 * 1024;
+pub const MAX_SQL_TOKENS: usize = accede_at::limits::MAX_SQL_TOKENS;
 
 /// Maximum length of an SQL text whose analysis is kept in the statement cache, in bytes.
 pub const MAX_REMEMBERED_SQL_BYTES: usize = 256 * 1024;
 
-/// Maximum number of parts of one expression, such as names, constants and operators. Each part can
-/// make the syntax tree one level deeper.
-pub const MAX_EXPRESSION: usize = 50_000;
+/// Maximum number of parts of one expression.
+pub const MAX_EXPRESSION: usize = accede_at::limits::MAX_EXPRESSION;
 
 /// Maximum length of an SQL text in an XA transaction, in bytes. The text is only tokenized, but
 /// the tokens are kept in memory.
@@ -68,21 +67,17 @@ pub(crate) const UNDO_GRACE: Duration = Duration::from_secs(1);
 /// has a SELECT for each.
 pub(crate) const MAX_NAMED_ROWS: usize = 1_000;
 
-/// Maximum number of rows that one branch can change or lock. With more rows, the undo record and
-/// the list of locks would become large. Split the work into several branches instead.
-pub const MAX_ROWS_PER_BRANCH: usize = 10_000;
+/// Maximum number of rows that one branch can change or lock.
+pub const MAX_ROWS_PER_BRANCH: usize = accede_at::limits::MAX_ROWS_PER_BRANCH;
 
-/// Maximum number of row locks of one branch. The coordinator accepts no more.
-pub const MAX_ROW_LOCKS: usize = 40_000;
+/// Maximum number of row locks of one branch.
+pub const MAX_ROW_LOCKS: usize = accede_at::limits::MAX_ROW_LOCKS;
 
-/// Maximum length of a key value that is stored verbatim in a row lock, in bytes. A longer value is
-/// replaced by its hash, so equal values still map to the same lock.
-pub const MAX_LOCK_VALUE_BYTES: usize = 128;
+/// Maximum length of a key value that is stored verbatim in a row lock, in bytes.
+pub const MAX_LOCK_VALUE_BYTES: usize = accede_at::limits::MAX_LOCK_VALUE_BYTES;
 
-/// Largest undo record of one branch, in bytes, and the most memory that its row images can take.
-/// That is enough for some files, but not for archives. The record is sent as one SQL literal of up
-/// to twice its size. Columns that the branch does not change do not count.
-pub const MAX_UNDO_BYTES: usize = 32 * 1024 * 1024;
+/// Largest undo record of one branch, in bytes.
+pub const MAX_UNDO_BYTES: usize = accede_at::limits::MAX_UNDO_BYTES;
 
 /// Maximum size of an action's arguments as JSON, in bytes. This is the coordinator's limit for a
 /// branch.
@@ -91,9 +86,8 @@ pub const MAX_PAYLOAD_BYTES: usize = 64 * 1024;
 /// Maximum size of a saga step's result as JSON, in bytes. This is the coordinator's limit.
 pub const MAX_STEP_RESULT_BYTES: usize = 16 * 1024;
 
-/// Maximum number of columns of a table that branches change. PostgreSQL itself allows 1,600, and
-/// decoders never allocate memory for more.
-pub const MAX_COLUMNS: usize = 1_600;
+/// Maximum number of columns of a table that branches change.
+pub const MAX_COLUMNS: usize = accede_at::limits::MAX_COLUMNS;
 
 /// How long a branch waits for locks: those of the database itself (`lock_timeout`), and row locks
 /// of other transactions at the coordinator.
@@ -125,9 +119,8 @@ pub const MIN_LOCK_TIMEOUT: Duration = Duration::from_millis(10);
 /// each hit costs one more statement. Statements with RETURNING have no such limit.
 pub const MAX_MEETINGS: usize = 64;
 
-/// Smallest undo record that is compressed, in bytes. For smaller ones, compression costs more than
-/// it saves.
-pub const COMPRESS_UNDO_FROM: usize = 4 * 1024;
+/// Smallest undo record that is compressed, in bytes.
+pub const COMPRESS_UNDO_FROM: usize = accede_at::limits::COMPRESS_UNDO_FROM;
 
 /// How long a statement of a branch runs, or its transaction waits for a pooled connection, before
 /// the agent checks whether it is blocked and reports that to the coordinator. Nearly all

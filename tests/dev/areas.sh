@@ -84,6 +84,7 @@ area_agent() {
     RUST_TEST_THREADS=3 own_mariadb agent_suite --skip={postgres,store::mariadb,bouncer}::
     # CI runs the same generators on the library, whose code the proxy shares.
     version='through the proxy' not_in_ci own_mariadb agent_suite "${proxied[@]}"
+    suite rm-agent/at:lib
     suite rm-agent:agent
     suite rm-agent:sqlite_statements
     suite rm-agent/testkit:lib
@@ -271,8 +272,7 @@ area_guide() {
         after='quick package' slow alone suite tests/system:guide tutorial_works_in_
     # Each of these compiles its dependencies again, for minutes.
     version='in Rust' ACCEDE_TEST_INSTALL=1 slow alone suite tests/system:guide getting_started:: builds_and_runs
-    slow alone suite rm-agent/macros:compile_fail
-    slow alone suite tm-client/macros:compile_fail
+    slow alone suite tests/macros:compile_fail
 }
 
 area_matrix() {

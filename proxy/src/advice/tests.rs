@@ -28,7 +28,8 @@ fn literals(source: &str) -> Vec<String> {
 
 /// The agent's string literals, without those of SQLite and of `other_databases`.
 fn agent_messages(other_databases: &[&str]) -> Vec<String> {
-    let mut paths = vec![Path::new(env!("CARGO_MANIFEST_DIR")).join("../rm-agent/src")];
+    let agent = Path::new(env!("CARGO_MANIFEST_DIR")).join("../rm-agent");
+    let mut paths = vec![agent.join("src"), agent.join("at/src")];
     let mut messages = Vec::new();
     while let Some(path) = paths.pop() {
         let name = path

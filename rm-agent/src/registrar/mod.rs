@@ -18,7 +18,7 @@ use futures_util::future::BoxFuture;
 pub use error::{RefusalCode, Refused};
 
 use self::held::{Hold, HoldRequest, Holding};
-use crate::at::lock_key::LockKeys;
+use crate::at::{escrow::Delta, lock_key::LockKeys, table::Table, undo::Changes};
 
 /// The bytes of one row lock, typed and length-prefixed so that no two
 /// different keys share them. Opaque to the coordinator.
@@ -93,6 +93,38 @@ impl From<&LockKeys> for RowLocks {
             escrow: Vec::new(),
         }
     }
+}
+
+impl From<&Changes> for RowLocks {
+    fn from(changes: &Changes) -> Self {
+        let escrow = changes.escrow_rows();
+        let mut locks = Self::from(changes.locks());
+        locks.exclusive.retain(|key| !escrow.contains_key(&**key));
+        locks.escrow = escrow
+            .into_iter()
+            .map(|(key, (table, deltas))| EscrowLock {
+                key: key.into(),
+                columns: column_deltas(table, &deltas),
+            })
+            .collect();
+        locks
+    }
+}
+
+/// Converts deltas to the form that the coordinator receives, sorted by column name.
+fn column_deltas(table: &Table, deltas: &[Delta]) -> Vec<ColumnDelta> {
+    let mut columns: Vec<ColumnDelta> = deltas
+        .iter()
+        .map(|change| ColumnDelta {
+            column: Arc::clone(&table.columns[change.column].name),
+            delta: change.delta,
+            value: change.value,
+            lower: change.bounds.lower,
+            upper: change.bounds.upper,
+        })
+        .collect();
+    columns.sort_by(|a, b| a.column.cmp(&b.column));
+    columns
 }
 
 /// A request to check whether global transactions can still undo rows that a local transaction has

@@ -8,6 +8,7 @@ const CORE: &str = "coordinator/core/src/limits.rs";
 const RULES: &str = "proto/rules/src/limits.rs";
 const SERVER: &str = "coordinator/server/src/limits.rs";
 const AGENT: &str = "rm-agent/src/limits.rs";
+const AT: &str = "rm-agent/at/src/limits.rs";
 const CLIENT: &str = "tm-client/src/limits.rs";
 const PROXY: &str = "proxy/src/limits.rs";
 
@@ -37,8 +38,13 @@ const LISTED: &[(&str, &str, &str)] = &[
     ),
     (
         "AT and XA",
+        AT,
+        "MAX_ROWS_PER_BRANCH MAX_UNDO_BYTES MAX_SQL_BYTES MAX_SQL_TOKENS MAX_EXPRESSION MAX_COLUMNS",
+    ),
+    (
+        "AT and XA",
         AGENT,
-        "MAX_ROWS_PER_BRANCH MAX_UNDO_BYTES MAX_SQL_BYTES MAX_SQL_TOKENS MAX_XA_SQL_BYTES MAX_EXPRESSION MAX_COLUMNS LOCK_WAIT COMMIT_WITHIN LOCAL_ATTEMPTS",
+        "MAX_XA_SQL_BYTES LOCK_WAIT COMMIT_WITHIN LOCAL_ATTEMPTS",
     ),
     (
         "AT and XA",

@@ -21,6 +21,7 @@ use crate::{
     clock,
     error::Error,
     limits,
+    registrar::RowLocks,
     store::{
         dialect::{Joined, Written},
         transaction::{
@@ -66,7 +67,7 @@ impl Branch {
 impl AtConnection {
     /// Returns the branch's row locks and undo record. Fails if its changes cannot be undone.
     pub(super) async fn written(&mut self, branch: &mut Branch) -> Result<Written, Error> {
-        let locks = branch.changes.locks();
+        let locks = RowLocks::from(&branch.changes);
         branch.check_undone(&self.pool, &locks).await?;
         if branch.xid.is_none() {
             return Written::new(locks, None);
@@ -129,7 +130,7 @@ impl AtConnection {
         xid: Xid,
         branch: &Branch,
     ) -> Result<(), sqlx::Error> {
-        let row_locks = branch.changes.locks();
+        let row_locks = RowLocks::from(&branch.changes);
         // A branch that locked rows without changing them is prepared too, to keep those locks.
         if row_locks.is_empty() && !branch.own.locks_rows {
             let commit = sqlx::AssertSqlSafe(xa::commit_unwritten(&mut self.pooled));

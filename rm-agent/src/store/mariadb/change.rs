@@ -180,7 +180,9 @@ impl ChangePlan {
                              values that need no conversion",
                         )
                     })?;
-                    changes.record(table, Some(row), Some(new), adds_only)?;
+                    changes
+                        .record(table, Some(row), Some(new), adds_only)
+                        .map_err(Error::from)?;
                 }
             }
         }
@@ -266,7 +268,9 @@ impl ChangePlan {
             ));
         }
         for row in before {
-            changes.record(table, Some(row), None, false)?;
+            changes
+                .record(table, Some(row), None, false)
+                .map_err(Error::from)?;
         }
         Ok(())
     }

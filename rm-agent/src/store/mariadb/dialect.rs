@@ -25,6 +25,7 @@ use crate::{
     },
     context::Kind,
     error::Error,
+    registrar::RowLocks,
     store::{
         dialect::{Dialect, DirectResult, Failed, Joined, Options, Step, Written},
         pool::builder::{Connections, Settings},
@@ -210,7 +211,7 @@ impl Dialect for MySql {
     ) -> BoxFuture<'c, Result<(), Error>> {
         Box::pin(async move {
             if branch.ending == Ending::Prepared {
-                let locks = branch.changes.locks();
+                let locks = RowLocks::from(&branch.changes);
                 branch.check_undone(&connection.pool, &locks).await?;
             }
             Ok(())

@@ -357,13 +357,13 @@ impl Planner {
         age: &mut Age,
     ) -> Result<Option<Cascade>, Error> {
         let mut walk = Walk::new(table, effect);
-        while let Some(reached) = walk.next() {
+        while let Some(reached) = walk.next_key() {
             let child = self.table(&reached.table, connection, age).await?;
             check_reached(&self.allowed, &child, &reached.effect)
                 .map_err(|why| through_cascade(table, why))?;
             walk.visit(reached, &child.table);
         }
-        walk.finish()
+        Ok(walk.finish()?)
     }
 
     fn guard(&self, info: &Arc<TableInfo>) {

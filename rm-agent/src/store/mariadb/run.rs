@@ -70,7 +70,13 @@ pub(super) async fn write(
     if let (Some(view), true) = (plan.view(), progress.wrote) {
         done = view.check_unchanged(pool).await.and(done);
     }
-    let done = done.and_then(|steps| Ok(branch.changes.end_statement().map(|()| steps)?));
+    let done = done.and_then(|steps| {
+        Ok(branch
+            .changes
+            .end_statement()
+            .map(|()| steps)
+            .map_err(Error::from)?)
+    });
     if done.is_err() {
         branch.changes.roll_back_to_mark(mark);
     }

@@ -15,6 +15,7 @@ use super::{
 };
 use crate::{
     error::Error,
+    registrar::RowLocks,
     store::{
         dialect::{Joined, Written},
         reads::Check,
@@ -107,7 +108,7 @@ pub(in crate::store) struct PgBranchState {
 impl Branch {
     /// Returns the branch's row locks and undo record. Fails if its changes cannot be undone.
     pub(super) async fn written(&mut self, planner: &Planner) -> Result<Written, Error> {
-        let locks = self.changes.locks();
+        let locks = RowLocks::from(&self.changes);
         if self.xid.is_none() || self.changes.is_empty() {
             return Written::new(locks, None);
         }
@@ -198,7 +199,7 @@ impl AtConnection {
         xid: Xid,
         branch: &Branch,
     ) -> Result<(), sqlx::Error> {
-        let row_locks = branch.changes.locks();
+        let row_locks = RowLocks::from(&branch.changes);
         if row_locks.is_empty() && !xa::has_written(&mut self.pooled).await? {
             sqlx::raw_sql("COMMIT").execute(self.pooled.get()).await?;
             self.pooled.clean();

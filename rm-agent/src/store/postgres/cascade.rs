@@ -19,6 +19,7 @@ use crate::{
         table::{Table, quote, quote_qualified},
         undo::Changes,
     },
+    error::Error,
     store::{
         dialect::Failed,
         transaction::{
@@ -58,7 +59,7 @@ pub(super) async fn delete(
     let delete = statement.with_text(sql, arguments);
     let done = delete.run(connection, true, |_| Ok(())).await?;
     cascade::record::<Postgres>(connection, affected, changes).await?;
-    changes.end_statement()?;
+    changes.end_statement().map_err(Error::from)?;
     Ok((done, found))
 }
 

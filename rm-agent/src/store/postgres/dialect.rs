@@ -16,6 +16,7 @@ use crate::{
     at::{postgres::analysis, savepoint::SavepointCommand},
     context::Kind,
     error::{Error, sql_state},
+    registrar::RowLocks,
     store::{
         dialect::{Dialect, DirectResult, Failed, Joined, Options, Step, Written},
         pool::builder::{Connections, Settings},
@@ -158,7 +159,7 @@ impl Dialect for Postgres {
         Box::pin(async move {
             connection.collect_captured(branch).await?;
             if branch.ending == Ending::Prepared {
-                let locks = branch.changes.locks();
+                let locks = RowLocks::from(&branch.changes);
                 branch.check_undone(&connection.pool, &locks, false).await?;
             }
             Ok(())

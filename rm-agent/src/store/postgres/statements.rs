@@ -177,12 +177,14 @@ impl AtConnection {
             let (before, after) = images(row, plan)?;
             found.add(&plan.table, before.as_ref().or(after.as_ref()));
             if records {
-                changes.record(&plan.table, before, after, plan.adds_only)?;
+                changes
+                    .record(&plan.table, before, after, plan.adds_only)
+                    .map_err(Error::from)?;
             }
             Ok(())
         });
         let steps = watch.over(run).await?;
-        changes.end_statement()?;
+        changes.end_statement().map_err(Error::from)?;
         Ok((steps, found))
     }
 }

@@ -90,7 +90,7 @@ pub(in crate::store) async fn record<DB: Cascading>(
             affected.after(&table, row);
         }
     }
-    Ok(affected.record(changes)?)
+    Ok(affected.record(changes).map_err(Error::from)?)
 }
 
 async fn by_key<DB: Cascading>(
@@ -214,7 +214,7 @@ impl<DB: Cascading> AtConnection<DB> {
         let cascaded_rows = rows.into_iter().filter(|row| is_cascaded(table, row));
         let parents: Vec<RowImage> = cascaded_rows.filter_map(|(before, _)| before).collect();
         if !parents.is_empty() {
-            cascade.check()?;
+            cascade.check().map_err(Error::from)?;
             DB::send(self.pooled.get(), format!("ROLLBACK TO {TRIAL}")).await?;
             steps = self.rewrite(statement, plan, cascade, &parents).await?;
         }
@@ -286,7 +286,7 @@ impl<DB: Cascading> AtConnection<DB> {
         }
         let branch = self.branch.as_mut().expect("only called for a branch");
         record::<DB>(connection, affected, &mut branch.changes).await?;
-        branch.changes.end_statement()?;
+        branch.changes.end_statement().map_err(Error::from)?;
         branch.changed_referenced = true;
         Ok(steps)
     }

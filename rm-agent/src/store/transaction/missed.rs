@@ -156,6 +156,6 @@ impl<DB: Dialect> AtConnection<DB> {
             wait,
         };
         check.all(RowLocks::from(keys)).await?;
-        Ok(keys.len() > 0)
+        Ok(!keys.is_empty())
     }
 }

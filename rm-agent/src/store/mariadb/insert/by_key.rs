@@ -309,7 +309,10 @@ impl ByKey {
             if let Some(keys) = keys.as_deref_mut() {
                 add_keys(keys, table, &after);
             }
-            branch.changes.record(table, None, Some(after), false)?;
+            branch
+                .changes
+                .record(table, None, Some(after), false)
+                .map_err(Error::from)?;
         }
         Ok(steps)
     }

@@ -328,7 +328,10 @@ impl ConflictingInsert {
                 progress.found.add(table, Some(row));
                 progress.found.rows += again.saturating_sub(usize::from(before.is_some()));
             }
-            branch.changes.record(table, before, after, false)?;
+            branch
+                .changes
+                .record(table, before, after, false)
+                .map_err(Error::from)?;
         }
         Ok(())
     }

@@ -164,7 +164,8 @@ impl ReplacePlan {
         for row in &rows {
             branch
                 .changes
-                .record(table, Some(row.clone()), None, false)?;
+                .record(table, Some(row.clone()), None, false)
+                .map_err(Error::from)?;
         }
         Ok(DeletedRows { rows, done })
     }

@@ -168,10 +168,13 @@ impl Returned {
                         .or_insert((before, after));
                     return Ok(());
                 }
-                branch.changes.record(table, before, Some(after), false)?;
+                branch
+                    .changes
+                    .record(table, before, Some(after), false)
+                    .map_err(Error::from)?;
                 // End the recorded statement after each row, because the INSERT's next row may
                 // conflict with this row's new key and change it again.
-                branch.changes.end_statement()?;
+                branch.changes.end_statement().map_err(Error::from)?;
                 Ok(())
             })
             .await?;
@@ -210,7 +213,10 @@ impl Returned {
             let after = now
                 .remove(&key)
                 .ok_or_else(|| row_error(table, "it was not found after the insert"))?;
-            branch.changes.record(table, before, Some(after), false)?;
+            branch
+                .changes
+                .record(table, before, Some(after), false)
+                .map_err(Error::from)?;
         }
         Ok(())
     }

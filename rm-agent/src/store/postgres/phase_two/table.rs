@@ -44,14 +44,12 @@ pub(super) struct Cascade {
     pub(super) columns: Vec<usize>,
 }
 
-impl UndoColumn {
-    fn output(&self) -> String {
-        let name = quote(&self.name);
-        if self.text_type.is_some() {
-            text_form(&name, self.type_oid)
-        } else {
-            name
-        }
+fn column_output(column: &UndoColumn) -> String {
+    let name = quote(&column.name);
+    if column.text_type.is_some() {
+        text_form(&name, column.type_oid)
+    } else {
+        name
     }
 }
 
@@ -138,7 +136,7 @@ impl CurrentTable {
     }
 
     pub(super) fn image_output(&self) -> String {
-        let columns: Vec<String> = self.undo.columns.iter().map(UndoColumn::output).collect();
+        let columns: Vec<String> = self.undo.columns.iter().map(column_output).collect();
         format!("ROW({})", columns.join(", "))
     }
 
@@ -146,7 +144,7 @@ impl CurrentTable {
     pub(super) fn key_output(&self) -> String {
         let key = self.undo.key.iter();
         let key: Vec<String> = key
-            .map(|&position| self.undo.columns[position].output())
+            .map(|&position| column_output(&self.undo.columns[position]))
             .collect();
         format!("ROW({})", key.join(", "))
     }

@@ -205,7 +205,7 @@ impl Planning<'_> {
     ) -> Result<Option<Cascade>, Error> {
         let needed_before = self.needs_capture.take();
         let mut walk = Walk::new(table, effect);
-        while let Some(reached) = walk.next() {
+        while let Some(reached) = walk.next_key() {
             let child = self.reached_table(&reached.table).await?;
             let checked = self.check_reached(&child, &reached.effect).await;
             checked.map_err(|why| through_cascade(table, why))?;

@@ -70,7 +70,7 @@ impl Local<'_> {
             self.proxied.facts.get()?.schema.clone(),
         ];
         (!changes.is_empty()).then(|| Forecast {
-            locks: changes.locks(),
+            locks: RowLocks::from(&changes),
             collect: (with_role_and_age("collect_known($1, $2, $3, $4)"), values),
             tables,
         })
