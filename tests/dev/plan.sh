@@ -21,7 +21,7 @@ not_in_ci() { tier=not_in_ci "$@"; }
 
 fewer() {
     while [[ $1 = *=* ]]; do
-        if [[ $scope =~ ^(ci|slow)$ ]] && ! printenv "${1%%=*}" >/dev/null; then local -x "${1?}"; fi
+        if [ "$scope" != long ] && ! printenv "${1%%=*}" >/dev/null; then local -x "${1?}"; fi
         shift
     done
     "$@"

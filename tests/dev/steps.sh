@@ -25,7 +25,7 @@ begin_steps() {
     exec {silent_pipe}<> <(:)
     rm -rf "$logs"
     mkdir -p "$logs"
-    # Each line: result, seconds and name, in the order in which the steps ended.
+    # Each line: result, seconds, CPU seconds and name, in the order in which the steps ended.
     results=$logs/results
     : >"$results"
 }
@@ -71,9 +71,17 @@ show_progress() {
     say "$(printf '%-8s %-64s %4d s  %s' running "$1" "$2" "$last")"
 }
 
+# cpu_seconds PID: the CPU time of the processes that it has waited for. The shared database servers are not among them.
+cpu_seconds() {
+    sed 's/.*) //' "/proc/$1/stat" | awk -v ticks="$(getconf CLK_TCK)" '{ print int(($14 + $15) / ticks) }'
+}
+
+# result_row RESULT SECONDS CPU_SECONDS NAME
+result_row() { printf '%-8s %-64s %4d s %5d s CPU\n' "$1" "$4" "$2" "$3"; }
+
 # The body of a step, in a process group of its own.
 run_step() {
-    local name=$1 began=$SECONDS result=passed limit work interval=60 shown=$SECONDS
+    local name=$1 began=$SECONDS result=passed limit work interval=60 shown=$SECONDS pid=$BASHPID cpu
     shift
     limit=$(time_limit "$name")
     if [ "$name" = build ]; then interval=15; fi
@@ -96,9 +104,10 @@ run_step() {
     else
         wait "$work" || result=FAILED
     fi
-    echo "$result $((SECONDS - began)) $name" >>"$results"
+    cpu=$(cpu_seconds "$pid")
+    echo "$result $((SECONDS - began)) $cpu $name" >>"$results"
     record_slow_result "$result" $((SECONDS - began)) "$name"
-    say "$(printf '%-8s %-64s %4d s' "$result" "$name" $((SECONDS - began)))"
+    result_row "$result" $((SECONDS - began)) "$cpu" "$name" >&2
     # The run may be stopped before it shows its failures at the end.
     if [ "$result" = FAILED ]; then grep -m 5 -A 3 'panicked at\|^[Ee]rror' "$(log_of "$name")" >&2 || true; fi
     # Whatever the step has left running ends with it.
@@ -140,9 +149,9 @@ step_alone() {
 # Call it when no step runs. One that was killed has written no result, and has failed.
 all_passed() {
     local name ended
-    ended=$(cut -d ' ' -f 3- "$results")
+    ended=$(cut -d ' ' -f 4- "$results")
     for name in "${started[@]}"; do
-        grep -qxF -- "$name" <<<"$ended" || echo "FAILED 0 $name" >>"$results"
+        grep -qxF -- "$name" <<<"$ended" || echo "FAILED 0 0 $name" >>"$results"
     done
     ! grep -q ^FAILED "$results"
 }
@@ -150,21 +159,22 @@ all_passed() {
 # Waits for all steps. Shows what failed and a table; with --json, those go to stderr and one line to stdout.
 finish() {
     wait_for_steps
-    local passed=true verdict=passed rows='' result seconds name reason table
+    local passed=true verdict=passed rows='' result seconds cpu total_cpu=0 name reason table
     all_passed || passed=false verdict=FAILED
-    while read -r result seconds name; do
+    while read -r result seconds cpu name; do
+        total_cpu=$((total_cpu + cpu))
         reason=''
         if [ "$result" = FAILED ]; then
             reason="see $(log_of "$name")"
             show_failure "$(log_of "$name")"
         fi
-        rows+=$(printf '%s{"name":"%s","result":"%s","seconds":%d,"reason":"%s"}' \
-            "${rows:+,}" "$name" "${result,,}" "$seconds" "$reason")
+        rows+=$(printf '%s{"name":"%s","result":"%s","seconds":%d,"cpu_seconds":%d,"reason":"%s"}' \
+            "${rows:+,}" "$name" "${result,,}" "$seconds" "$cpu" "$reason")
     done <"$results"
     table=$(
         echo 'The ten slowest steps, and all failed steps:'
-        { sort -k2,2nr "$results" | awk 'NR <= 10 || $1 == "FAILED"'; echo "$verdict $SECONDS total"; } |
-            while read -r result seconds name; do printf '%-8s %-64s %4d s\n' "$result" "$name" "$seconds"; done
+        { sort -k2,2nr "$results" | awk 'NR <= 10 || $1 == "FAILED"'; echo "$verdict $SECONDS $total_cpu total"; } |
+            while read -r result seconds cpu name; do result_row "$result" "$seconds" "$cpu" "$name"; done
     )
     if $json; then
         say "$table"
