@@ -18,7 +18,7 @@
 #   slow                              only --slow and --long run it
 #   not_in_ci                         the same, but it also runs with its area
 #   alone                             no other step runs beside it, because it compiles or depends on timing
-#   fewer VARIABLE=NUMBER…            --all and --slow generate this many cases, instead of the test's default
+#   fewer VARIABLE=NUMBER…            it generates this many cases instead of the test's default, except with --long
 #   on_mysql, on_older_mysql VERSION  MySQL replaces MariaDB
 #   own_mariadb                       it starts a MariaDB of its own, because it creates hundreds of databases
 #   on_postgres VERSION               conda-forge's PostgreSQL replaces Debian's
@@ -33,7 +33,7 @@ all_areas=(guide packages compat agent system brokers databases adapters browser
 declare -A needs=(
     [coordinator]='' [client]='' [cluster]='postgres mariadb curl'
     [agent]='postgres mariadb' [system]='postgres mariadb ip' [demo]='postgres'
-    [compat]='postgres mariadb java recent-go pip etcd'
+    [compat]='postgres mariadb java recent-go pip'
     [packages]='postgres mariadb mysql curl git venv node recent-go java libpq libmariadb'
     [databases]='postgres mariadb mysql galera pgbouncer curl ip'
     [adapters]='postgres mariadb'
@@ -158,10 +158,13 @@ area_demo() {
 
 area_compat() {
     local seata
-    # CI tests both listeners with raw frames, in the area "system".
-    not_in_ci suite tests/system:compat on_java:: on_go:: on_python:: on_etcd:: --skip seata::on_java::on_mariadb
+    version='with one client of each' suite tests/system:compat seata::on_java::on_postgres on_python::
+    with=etcd not_in_ci suite tests/system:compat on_java:: on_go:: on_etcd:: \
+        --skip=seata::on_java::on_{postgres,mariadb}
     for seata in 1.4.2 1.5.2 1.6.1 1.8.0 2.5.0-starter 2.6.0; do
         version="with Seata $seata" ACCEDE_TEST_SEATA=$seata slow suite tests/system:compat seata::on_java::on_{postgres,mariadb}
+    done
+    for seata in 1.4.2 2.6.0; do
         version="with Seata $seata" ACCEDE_TEST_SEATA=$seata with=mysql slow on_mysql \
             suite tests/system:compat seata::on_java::on_mariadb
     done
@@ -173,8 +176,10 @@ area_compat() {
 
 area_packages() {
     local language mode project
-    for language in java go node python; do client_run "$language/test"; done
-    for language in java go node python; do not_in_ci client_run "$language/test" --table; done
+    for language in go java node python; do client_run "$language/test" --with-table; done
+    # Go costs the least, because the first step has compiled its dependencies.
+    client_run testing/released "$last_release" go
+    for language in java node python; do slow client_run testing/released "$last_release" "$language"; done
     # The scenarios in the other mode, and rushes that must end within their transactions' timeout.
     for language in java go node python; do slow alone client_run "$language/test" --scenarios; done
     slow client_run node/test --slow

@@ -1,7 +1,7 @@
 # shellcheck shell=bash
 # The steps of the area "release": packages, other platforms, and the promises to users of a release. Sourced by ./dev.
 
-releases=(30e0147 9a19cc0 74c5d9c8 f6d5d474)
+releases=(30e0147 9a19cc0 74c5d9c8 f6d5d474 c7f6c48f)
 last_release=${releases[-1]}
 released=$target/released
 # A filter for `crates`, which leaves out those that only the binary uses.
