@@ -1,6 +1,9 @@
 //! Atomic counters that the write path updates and any thread can read.
 
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{
+    AtomicU64,
+    Ordering::{Acquire, Relaxed},
+};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -76,6 +79,10 @@ impl Counters {
 
     /// Reads all counters. Each value is accurate, but they are not read atomically together.
     pub(crate) fn read(&self) -> LogStats {
+        // Each index trails the next. In this order, none seems to have overtaken the next one.
+        let snapshot_index = self.snapshot_index.load(Acquire);
+        let applied_index = self.applied_index.load(Acquire);
+        let durable_index = self.durable_index.load(Acquire);
         LogStats {
             forced_writes: self.fsyncs.load(Relaxed),
             forced_writes_aside: self.background_fsyncs.load(Relaxed),
@@ -88,11 +95,11 @@ impl Counters {
                 .lock()
                 .map_or(Duration::ZERO, Stopwatch::elapsed),
             snapshots: self.snapshots.load(Relaxed),
-            snapshot_index: self.snapshot_index.load(Relaxed),
+            snapshot_index,
             snapshot_bytes: self.snapshot_bytes.load(Relaxed),
             segments: self.segments.load(Relaxed),
-            durable_index: self.durable_index.load(Relaxed),
-            applied_index: self.applied_index.load(Relaxed),
+            durable_index,
+            applied_index,
             prepare_failures: self.prepare_failures.load(Relaxed),
         }
     }

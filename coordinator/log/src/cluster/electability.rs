@@ -3,7 +3,6 @@
 
 use std::collections::BTreeSet;
 
-use super::Member;
 use super::election::{can_win, leader_in};
 use super::probe::Reachable;
 use super::view::View;
@@ -20,33 +19,36 @@ pub(super) enum Electability {
     Recovery,
 }
 
-impl Member {
-    pub(super) fn electability(&self, view: &View, reachable: &Reachable) -> Electability {
-        if view.voters.is_empty() || leader_in(view, reachable).is_some() {
-            return Electability::Leader;
-        }
-        let (own, probed) = (self.hello(), self.reachable_peers());
-        // Finds a new node that responds under the name of the voter `id`.
-        let successor = |id: u64| {
-            let name = &view.nodes.get(&id)?.name;
-            probed.iter().chain([&own]).find(|hello| {
-                let is_new =
-                    hello.cluster.is_empty() || hello.has_same_lineage(&own) && hello.node != id;
-                hello.name == *name && is_new
-            })
-        };
-        // A voter's data counts as lost if a new node responds under its name. The exception is a
-        // new node with a longer log than this member's: it may have become a voter since, and
-        // reports its own assessment. A node that is still opening its log may be such a one.
-        let is_behind =
-            |new: &Hello| (new.is_running || new.cluster.is_empty()) && new.last <= own.last;
-        let is_lost = |id| successor(id).is_some_and(is_behind);
-        let mut electability = assess(view, reachable, is_lost);
-        if let Electability::Needs(voters) = &mut electability {
-            voters.retain(|id| successor(*id).is_none());
-        }
-        electability
+/// `reachable` must come from `own` and `probed`, or a voter could count as both present and lost.
+pub(super) fn electability(
+    view: &View,
+    reachable: &Reachable,
+    own: &Hello,
+    probed: &[Hello],
+) -> Electability {
+    if view.voters.is_empty() || leader_in(view, reachable).is_some() {
+        return Electability::Leader;
     }
+    // Finds a new node that responds under the name of the voter `id`.
+    let successor = |id: u64| {
+        let name = &view.nodes.get(&id)?.name;
+        probed.iter().chain([own]).find(|hello| {
+            let is_new =
+                hello.cluster.is_empty() || hello.has_same_lineage(own) && hello.node != id;
+            hello.name == *name && is_new
+        })
+    };
+    // A voter's data counts as lost if a new node responds under its name. The exception is a
+    // new node with a longer log than this member's: it may have become a voter since, and
+    // reports its own assessment. A node that is still opening its log may be such a one.
+    let is_behind =
+        |new: &Hello| (new.is_running || new.cluster.is_empty()) && new.last <= own.last;
+    let is_lost = |id| successor(id).is_some_and(is_behind);
+    let mut electability = assess(view, reachable, is_lost);
+    if let Electability::Needs(voters) = &mut electability {
+        voters.retain(|id| successor(*id).is_none());
+    }
+    electability
 }
 
 fn assess(view: &View, reachable: &Reachable, is_lost: impl Fn(u64) -> bool) -> Electability {

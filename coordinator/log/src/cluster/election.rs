@@ -11,9 +11,9 @@ use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
 use super::Member;
-use super::electability::Electability;
+use super::electability::{Electability, electability};
 use super::limits::{BEFORE_ELECTION, DISK_HANGS, ELECTION_DOUBLINGS, HEARTBEAT, LOOK, ROLL_CALL};
-use super::probe::Reachable;
+use super::probe::{Reachable, reachable_among};
 use super::view::View;
 use super::wire::Hello;
 use crate::clock::Stopwatch;
@@ -103,7 +103,8 @@ impl Member {
         let mut round: Option<ElectionRound> = None;
         loop {
             sleep(LOOK).await;
-            let (view, reachable) = (self.view(), self.reachable());
+            let (view, own, peers) = (self.view(), self.hello(), self.reachable_peers());
+            let reachable = reachable_among(&own, peers.clone());
             let term = reachable
                 .values()
                 .map(|hello| hello.term)
@@ -114,7 +115,8 @@ impl Member {
                     && self.0.resigned_term.load(Relaxed) < view.term
                     && view.is_majority(|id| reachable.contains_key(&id)),
                 is_leaderless: leader_in(&view, &reachable).is_none(),
-                needs_recovery: self.electability(&view, &reachable) == Electability::Recovery,
+                needs_recovery: electability(&view, &reachable, &own, &peers)
+                    == Electability::Recovery,
             };
             *self.0.quorum_state.lock() = quorum_state;
             let has_none = |id| reachable.get(&id).is_some_and(|hello| hello.is_leaderless);

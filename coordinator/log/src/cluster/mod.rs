@@ -38,7 +38,7 @@ use crate::identity::{self, Identity};
 use crate::wal::Failure;
 use crate::{LogConfig, OpenError};
 
-pub use self::status::{Leader, MemberStatus, Role};
+pub use self::status::{ClusterStatus, Leader, MemberStatus, Role};
 
 /// A byte stream to another member.
 pub trait Connection: AsyncRead + AsyncWrite + Send + Unpin + 'static {}

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::Member;
-use super::electability::Electability;
+use super::electability::{Electability, electability};
 use super::election::leader_in;
 use super::probe::reachable_among;
 use super::truncation::VOTING_RESTRICTED;
@@ -49,6 +49,15 @@ pub struct MemberStatus {
     /// Whether no leader can be elected until this member is started, or upgraded if it is already
     /// running.
     pub is_needed: bool,
+}
+
+/// The status of all members at one moment.
+#[derive(Clone, Debug, Default)]
+pub struct ClusterStatus {
+    /// The members, sorted by name.
+    pub members: Vec<MemberStatus>,
+    /// Whether there can be no leader until an operator recovers the log.
+    pub needs_recovery: bool,
 }
 
 /// The current leader, when it is another member.
@@ -161,18 +170,24 @@ impl Member {
     /// Returns all members, sorted by name. A name appears twice while its node is being replaced.
     #[must_use]
     pub fn status(&self) -> Vec<MemberStatus> {
+        self.cluster_status().members
+    }
+
+    /// Returns [`Self::status`] and [`Self::needs_recovery`] as of the same moment.
+    #[must_use]
+    pub fn cluster_status(&self) -> ClusterStatus {
         let (view, own, probes) = (self.view(), self.hello(), self.0.probes.borrow().clone());
         // Roles and presence come from the same probes, so that they agree.
         let answered = probes.values().flatten();
         let peers: Vec<Hello> = answered.map(|probed| probed.hello.clone()).collect();
         let can_replace = !any_needs_recovery(&own, &peers);
-        let reachable = reachable_among(&own, peers);
+        let reachable = reachable_among(&own, peers.clone());
         let leader = leader_in(&view, &reachable).map(|hello| hello.node);
         // The probes may not show a new leader yet, so fall back to Raft's view. A probe from the
         // current term takes precedence, because it shows whether the leader has stepped down.
         let is_unprobed = |id: &u64| reachable.get(id).is_none_or(|hello| hello.term < view.term);
-        let leader = leader.or(view.leader.filter(is_unprobed));
-        let electability = self.electability(&view, &reachable);
+        let leader = leader.or(view.leader.filter(|id| can_replace && is_unprobed(id)));
+        let electability = electability(&view, &reachable, &own, &peers);
         let is_needed =
             |id| matches!(&electability, Electability::Needs(voters) if voters.contains(&id));
         let mut all = Vec::new();
@@ -204,7 +219,10 @@ impl Member {
                 });
             }
         }
-        all
+        ClusterStatus {
+            members: all,
+            needs_recovery: !can_replace,
+        }
     }
 }
 

@@ -3,10 +3,7 @@
 use std::sync::Arc;
 
 use accede_explain::instances::STORE_HEADER;
-use accede_log::{
-    cluster::{Member, MemberStatus, Role, limits::PIECE_BYTES},
-    rows::Trouble,
-};
+use accede_log::cluster::{Member, MemberStatus, Role, limits::PIECE_BYTES};
 use accede_proto::v1::{
     self, BackupPiece, ClusterMember, ClusterMembers, Empty, ReplaceMemberRequest, cluster_member,
     cluster_server::Cluster,
@@ -92,13 +89,12 @@ fn on_wire(member: MemberStatus) -> ClusterMember {
 pub(super) fn members(context: &ServerContext) -> ClusterMembers {
     let peers = context.peers.as_ref();
     let member = peers.and_then(Peers::member);
-    let all = peers.into_iter().flat_map(Peers::status);
+    let status = peers.map(Peers::cluster_status).unwrap_or_default();
     ClusterMembers {
         requests_sent: member.map_or(0, Member::requests_sent),
-        needs_recovery: member.is_some_and(Member::needs_recovery)
-            || peers.and_then(Peers::trouble) == Some(Trouble::NeedsRecovery),
+        needs_recovery: status.needs_recovery,
         seen_by: peers.map_or(&*context.config.name, Peers::name).to_owned(),
-        members: all.map(on_wire).collect(),
+        members: status.members.into_iter().map(on_wire).collect(),
     }
 }
 

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use accede_log::{
-    cluster::{Leader, Member, MemberStatus, Role},
+    cluster::{ClusterStatus, Leader, Member, MemberStatus, Role},
     rows::{Instance, Trouble},
 };
 
@@ -96,19 +96,27 @@ impl Peers {
 
     /// All daemons, including this one, sorted by name.
     pub(crate) fn status(&self) -> Vec<MemberStatus> {
-        let Self::Store(instance) = self else {
-            return either!(self, own => own.status());
+        self.cluster_status().members
+    }
+
+    pub(crate) fn cluster_status(&self) -> ClusterStatus {
+        let instance = match self {
+            Self::Raft(member) => return member.cluster_status(),
+            Self::Store(instance) => instance,
         };
-        let mut all = instance.status();
+        let (trouble, mut all) = (instance.trouble(), instance.status());
         // Without the database, this instance cannot tell whether the others are running.
-        if matches!(instance.trouble(), Some(Trouble::Unavailable(_))) {
+        if matches!(trouble, Some(Trouble::Unavailable(_))) {
             all.retain(|one| one.is_present);
         }
         // Nothing waits for an instance that is gone, so nobody may count it as a missing voter.
         for gone in all.iter_mut().filter(|one| !one.is_present) {
             gone.role = Role::Outside;
         }
-        all
+        ClusterStatus {
+            members: all,
+            needs_recovery: trouble == Some(Trouble::NeedsRecovery),
+        }
     }
 
     /// The daemons that can lead: the voters, or the running instances.
