@@ -85,14 +85,17 @@ async fn check_columns(
 }
 
 async fn check_key(pool: &MySqlPool, table: &str) -> Result<(), Error> {
+    // Unless each view is compared with constants, MariaDB opens every table of the server.
     let key: Vec<(String, String)> = sqlx::query_as(
         "SELECT CAST(s.COLUMN_NAME AS CHAR), CAST(t.ENGINE AS CHAR)
          FROM information_schema.STATISTICS s
          JOIN information_schema.TABLES t
            ON t.TABLE_SCHEMA = s.TABLE_SCHEMA AND t.TABLE_NAME = s.TABLE_NAME
          WHERE s.TABLE_SCHEMA = DATABASE() AND s.TABLE_NAME = ?
+           AND t.TABLE_SCHEMA = DATABASE() AND t.TABLE_NAME = ?
            AND s.INDEX_NAME = 'PRIMARY' ORDER BY s.SEQ_IN_INDEX",
     )
+    .bind(table)
     .bind(table)
     .fetch_all(pool)
     .await
