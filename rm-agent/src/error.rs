@@ -400,6 +400,7 @@ impl Error {
     }
 }
 
+#[doc(hidden)]
 impl From<accede_at::Error> for Error {
     fn from(error: accede_at::Error) -> Self {
         match error {

@@ -4,6 +4,7 @@
 //! `mariadb://`) for MySQL and MariaDB, or `sqlite://`, whose file is created if it is missing.
 
 use accede_link::session::ClusterId;
+use futures_util::future::BoxFuture;
 
 pub use crate::agent::adopt::{Adoption, StillOpen};
 use crate::{
@@ -14,6 +15,7 @@ use crate::{
     store::{mariadb::schema as mariadb, postgres::schema as postgres, sqlite::schema as sqlite},
 };
 
+#[derive(Clone, Copy)]
 pub(crate) enum Kind {
     Postgres,
     MariaDb,
@@ -76,10 +78,15 @@ pub async fn other_roles(url: &str) -> Result<Vec<OtherRole>, Error> {
 /// # Errors
 /// If the scheme is unknown, or the database is unreachable or returns an error.
 pub async fn create(url: &str) -> Result<(), Error> {
-    match kind(url)? {
-        Kind::Postgres => postgres::create(url).await,
-        Kind::MariaDb => mariadb::create(url).await,
-        Kind::Sqlite => sqlite::create(url).await,
+    create_boxed(kind(url)?, url).await
+}
+
+/// Without the box, each crate that creates the tables would compile all three databases' code.
+fn create_boxed(kind: Kind, url: &str) -> BoxFuture<'_, Result<(), Error>> {
+    match kind {
+        Kind::Postgres => Box::pin(postgres::create(url)),
+        Kind::MariaDb => Box::pin(mariadb::create(url)),
+        Kind::Sqlite => Box::pin(sqlite::create(url)),
     }
 }
 

@@ -332,7 +332,16 @@ impl Server {
     ///
     /// # Errors
     /// The failure that had already stopped the daemon, if any.
-    pub async fn shutdown(mut self) -> Result<Left, Error> {
+    pub async fn shutdown(self) -> Result<Left, Error> {
+        self.shutdown_boxed().await
+    }
+
+    /// Boxed for the same reason as the futures of [`Opened`].
+    fn shutdown_boxed(self) -> BoxFuture<'static, Result<Left, Error>> {
+        Box::pin(self.drain_and_close())
+    }
+
+    async fn drain_and_close(mut self) -> Result<Left, Error> {
         tracing::info!("shutting down");
         if let Some(peers) = &self.context.peers {
             peers.leave();

@@ -399,14 +399,17 @@ impl<DB: Dialect> AtPool<DB> {
         }
     }
 
-    pub(super) async fn begin_as(
+    /// The future is boxed, so that the compiler need not look into it to prove a caller's `Send`.
+    pub(super) fn begin_as(
         &self,
         kind: Kind,
         ending: Ending,
-    ) -> Result<AtTransaction<DB>, sqlx::Error> {
-        let pooled = self.acquire_for(kind).await?;
-        let connection = AtConnection::new(self.clone(), pooled, kind, ending);
-        Ok(AtTransaction(connection))
+    ) -> BoxFuture<'_, Result<AtTransaction<DB>, sqlx::Error>> {
+        Box::pin(async move {
+            let pooled = self.acquire_for(kind).await?;
+            let connection = AtConnection::new(self.clone(), pooled, kind, ending);
+            Ok(AtTransaction(connection))
+        })
     }
 
     /// Runs `work` in a transaction, which commits if `work` returns `Ok` and rolls back otherwise.

@@ -2,6 +2,7 @@
 //! steps are ordered so that the coordinator's view stays correct if a step is canceled or fails.
 
 use accede_proto::Xid;
+use futures_util::future::BoxFuture;
 
 use super::{AtConnection, State};
 use crate::{
@@ -21,7 +22,12 @@ impl<DB: Dialect> AtConnection<DB> {
         self.pooled.roll_back().await
     }
 
-    pub(super) async fn finish(&mut self) -> Result<(), sqlx::Error> {
+    /// The future is boxed, so that the compiler need not look into it to prove a caller's `Send`.
+    pub(super) fn finish(&mut self) -> BoxFuture<'_, Result<(), sqlx::Error>> {
+        Box::pin(self.commit_if_open())
+    }
+
+    async fn commit_if_open(&mut self) -> Result<(), sqlx::Error> {
         self.roll_back_dropped().await?;
         match std::mem::replace(&mut self.state, State::Busy) {
             State::Idle => return Ok(()),
