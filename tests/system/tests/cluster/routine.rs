@@ -2,6 +2,7 @@
 
 use std::fs;
 
+use accede_test_servers::until;
 use anyhow::{Result, ensure};
 
 use crate::{
@@ -35,7 +36,10 @@ async fn status_suggests_recover_only_as_a_last_resort() -> Result<()> {
     for member in followers {
         world.kill(member);
     }
-    world.until_says(&of_leader, "\"leader\":null").await?;
+    // The leader may step down before its probes of both followers have failed.
+    for fact in ["\"leader\":null", "\"voters_present\":1"] {
+        world.until_says(&of_leader, fact).await?;
+    }
     let printed = world.accede(&of_leader).await.unwrap_err().to_string();
     let result: serde_json::Value = printed.lines().last().unwrap().parse()?;
     ensure!(
@@ -59,7 +63,9 @@ async fn status_suggests_recover_only_as_a_last_resort() -> Result<()> {
         );
     }
     for member in 0..3 {
-        ensure!(world.get(member, "readyz").await?.starts_with("503"));
+        // A restarted member may not be listening yet.
+        let readiness = until(async || world.get(member, "readyz").await).await?;
+        ensure!(readiness.starts_with("503"), "{readiness}");
     }
     Ok(())
 }

@@ -38,8 +38,9 @@ use tonic::{Request, Response, Status, service::Routes};
 use self::service::{Guarded, answer, listen, scripted};
 
 const SOON: Duration = Duration::from_secs(60);
-/// The attempt timeout. Slow steps take longer, so they are retried while they still run.
-const ATTEMPT: Duration = Duration::from_millis(300);
+/// The attempt timeout. Slow steps take longer, so they are retried while they still run. The
+/// retries have the same timeout, and must be answered within it even on a busy machine.
+const ATTEMPT: Duration = Duration::from_secs(2);
 
 struct Coordinator {
     server: Server,

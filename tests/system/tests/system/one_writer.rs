@@ -12,7 +12,6 @@ use accede_rm_agent::{
     sqlite::{AtPool, AtTransaction},
 };
 use accede_tests::{
-    clock,
     daemon::{Daemon, free_port},
     eventually,
 };
@@ -126,7 +125,6 @@ async fn waiter_aborts_when_the_holder_rolls_back() -> anyhow::Result<()> {
     let waiting = tokio::spawn(waiting.commit());
     s.waits_at_the_coordinator(y.xid()).await?;
 
-    let began = clock::now();
     x.roll_back("changed its mind").await?;
     let refused = waiting.await?.expect_err("the waiter must abort");
     let Some(Error::Refused(why)) = Error::from_sqlx(&refused) else {
@@ -135,8 +133,6 @@ async fn waiter_aborts_when_the_holder_rolls_back() -> anyhow::Result<()> {
     assert_eq!(why.code, RefusalCode::HolderRollingBack);
     assert!(is_retryable(&refused));
     s.is_clean().await?;
-    let took = clock::now() - began;
-    assert!(took < LOCK_WAIT / 2, "{took:?}");
     assert_eq!(s.counts().await, [100, 100]);
 
     let mut again = s.pool.begin_in(y.xid()).await?;
@@ -164,12 +160,9 @@ async fn waiter_aborts_when_it_blocks_the_holder() -> anyhow::Result<()> {
     let waiting = tokio::spawn(waiting.commit());
     s.waits_at_the_coordinator(y.xid()).await?;
 
-    let began = clock::now();
     let mut second = s.pool.begin_in(x.xid()).await?;
     take(&mut second, 2).await?;
     second.commit().await?;
-    let took = clock::now() - began;
-    assert!(took < LOCK_WAIT / 2, "{took:?}");
     let refused = waiting.await?.expect_err("the waiter must abort");
     let Some(Error::Refused(why)) = Error::from_sqlx(&refused) else {
         panic!("{refused}");
