@@ -4,6 +4,7 @@
 //! that stops or reconfigures its server starts its own.
 
 pub mod broker;
+mod cleanup;
 mod generated;
 pub mod launch;
 pub mod mariadb;
@@ -22,6 +23,7 @@ use std::{
 
 use sqlx::{AssertSqlSafe, Connection, Executor};
 
+pub use cleanup::drop_finished_databases;
 pub use generated::assert_generated;
 pub use ports::free_port;
 

@@ -3,7 +3,7 @@
 
 use std::io::{self, Write as _};
 
-use accede_test_servers::{mariadb, postgres};
+use accede_test_servers::{drop_finished_databases, mariadb, postgres};
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> io::Result<()> {
@@ -17,7 +17,7 @@ async fn main() -> io::Result<()> {
     let input = tokio::task::spawn_blocking(|| io::copy(&mut io::stdin(), &mut io::sink()));
     tokio::select! {
         closed = input => closed??,
-        never = postgres::drop_finished_databases(&postgres) => never,
+        never = drop_finished_databases(&postgres, &mariadb) => never,
     };
     postgres.stop()?;
     mariadb.stop()

@@ -12,12 +12,11 @@ use sqlx::MySqlConnection;
 
 pub use killable::MariaDb;
 
-use crate::{Server, free_port, launch::Kind, new_database};
+use crate::{Server, cleanup, free_port, launch::Kind, new_database};
 
 /// MariaDB's options. Snapshot isolation is the default in newer versions, and older ones may not
-/// have the option. The table caches are large because the tests' tables pile up, and the agent's
-/// search for foreign keys opens all of them. With the default caches, that takes seconds toward
-/// the end of a run.
+/// have the option. The table caches are large because the agent's search for foreign keys opens
+/// all tables, and those of finished tests are dropped only under `./dev test`.
 const MARIADB: &str = "--max-connections=500 --max-prepared-stmt-count=1000000 \
                        --table-definition-cache=16000 --table-open-cache=16000 \
                        --table-open-cache-instances=1 --innodb-file-per-table=0 \
@@ -100,19 +99,29 @@ pub fn run(script: &str, ports: &[u16]) -> Child {
 /// Creates an empty database on the shared server and returns its URL. Set
 /// `ACCEDE_TEST_MARIADB_URL` to use another server.
 ///
+/// Call it from the test's own thread: the database may be dropped once that thread has ended.
+///
 /// # Panics
 /// If the server is not installed or does not respond.
 pub async fn database() -> String {
+    shared_database(cleanup::owner_suffix()).await
+}
+
+async fn shared_database(suffix: String) -> String {
     let server = tokio::task::spawn_blocking(server)
         .await
         .expect("the server starts");
-    database_on(&server.base_url).await
+    // Tests name users after their database, and MySQL limits those names to 32 characters. Its
+    // catalog stays fast with many databases, so they need not be dropped.
+    let suffix = if is_mysql() { "" } else { &suffix };
+    create(&server.base_url, suffix).await
 }
 
 /// Like [`database`], for a synchronous caller.
 #[must_use]
 pub fn blocking_database() -> String {
-    crate::block_on(database)
+    let suffix = cleanup::owner_suffix();
+    crate::block_on(|| shared_database(suffix))
 }
 
 /// Like [`database`], but on the given server, which may still be starting.
@@ -120,7 +129,11 @@ pub fn blocking_database() -> String {
 /// # Panics
 /// If the server does not respond.
 pub async fn database_on(base_url: &str) -> String {
+    create(base_url, "").await
+}
+
+async fn create(base_url: &str, suffix: &str) -> String {
     let admin = format!("{base_url}/mysql");
-    let name = new_database::<MySqlConnection>(&admin, "", "CHARACTER SET utf8mb4").await;
+    let name = new_database::<MySqlConnection>(&admin, suffix, "CHARACTER SET utf8mb4").await;
     format!("{base_url}/{name}")
 }

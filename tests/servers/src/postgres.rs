@@ -1,7 +1,6 @@
 //! PostgreSQL: one server for all tests, and servers that a test can kill.
 
 mod bouncer;
-mod cleanup;
 mod killable;
 
 use std::{path::PathBuf, sync::OnceLock};
@@ -9,10 +8,9 @@ use std::{path::PathBuf, sync::OnceLock};
 use sqlx::{Connection as _, PgConnection};
 
 pub use bouncer::Bouncer;
-pub use cleanup::drop_finished_databases;
 pub use killable::Postgres;
 
-use crate::{Server, free_port, launch::Kind, new_database};
+use crate::{Server, cleanup, free_port, launch::Kind, new_database};
 
 const OPTIONS: &str = "-c fsync=off -c max_connections=500 -c max_prepared_transactions=400 \
                        -c shared_buffers=64MB -c deadlock_timeout=200ms";
