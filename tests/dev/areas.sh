@@ -14,36 +14,52 @@
 #
 #   version=TEXT                      is added to its name, which must be unique
 #   with='NAME…'                      what it needs installed, besides what its area needs
+#   builds='NAME…'                    the test executables (DIR:TARGET) and programs that a task needs, besides accede
 #   after=NAME                        it tests the files that this earlier task of its area has built
 #   slow                              only --slow and --long run it
 #   not_in_ci                         the same, but it also runs with its area
+#   long                              only --long runs it, because other steps cover each of its parts
 #   alone                             no other step runs beside it, because it compiles or depends on timing
 #   fewer VARIABLE=NUMBER…            it generates this many cases instead of the test's default, except with --long
 #   on_mysql, on_older_mysql VERSION  MySQL replaces MariaDB
-#   own_mariadb                       it starts a MariaDB of its own, because it creates hundreds of databases
 #   on_postgres VERSION               conda-forge's PostgreSQL replaces Debian's
 #   managed                           PostgreSQL requires TLS and SCRAM, and its role is no superuser
 #
 # Long steps come first, so that no core is idle at the end.
 
-core_areas=(agent system coordinator client demo cluster)
-all_areas=(guide packages compat agent system brokers databases adapters browser coordinator client demo matrix release
-    kubernetes cluster)
+all_areas=(guide packages compat agent system proxy brokers databases adapters browser coordinator client demo matrix
+    release kubernetes cluster)
 
 declare -A needs=(
+    [basics]='postgres mariadb curl' [proxy]='postgres mariadb ip'
     [coordinator]='' [client]='' [cluster]='postgres mariadb curl'
     [agent]='postgres mariadb' [system]='postgres mariadb ip' [demo]='postgres'
     [compat]='postgres mariadb java recent-go pip'
     [packages]='postgres mariadb mysql curl git venv node recent-go java libpq libmariadb'
     [databases]='postgres mariadb mysql galera pgbouncer curl ip'
     [adapters]='postgres mariadb'
-    [brokers]='postgres mariadb java nats rabbitmq kafka redis zookeeper'
+    [brokers]='postgres mariadb librdkafka java nats rabbitmq kafka redis zookeeper'
     [browser]='postgres mariadb chromium prometheus'
     [guide]='postgres curl git venv pipx node compose'
     [matrix]='postgres mariadb redis ip faketime java'
     [kubernetes]='postgres ip venv helm'
-    [release]='postgres mariadb curl git jq'
+    [release]='postgres mariadb curl git jq librdkafka'
 )
+
+# What ./dev test runs without an area: every mode, a daemon, a cluster and the proxy. The other areas have the same
+# tests, with more generated cases.
+area_basics() {
+    fewer ACCEDE_TEST_{KILLS=5,POWER_LOSSES=5} suite tests/system:system five_modes:: mixed_modes:: one_phase:: saga:: \
+        tcc:: three_phase:: messages:: crash:: survives_power_losses services::locks::
+    fewer ACCEDE_TEST_STATEMENTS=50 suite rm-agent:lib accepted_random_statements_ phase_one:: agent::tests::
+    fewer ACCEDE_TEST_BANK=10 suite tests/system:proxy branches:: xa:: final_tables_match_ held::commit:: \
+        mysql::transactions::
+    suite coordinator/server:server
+    fewer ACCEDE_TEST_CASES=8 suite coordinator/core:lib
+    suite rm-agent/at:lib
+    suite tm-client:client
+    alone suite tests/system:cluster clients_follow_the_leader_ survive_a_failover:: replacing_the_leader_
+}
 
 area_coordinator() {
     suite coordinator/core:lib
@@ -79,26 +95,34 @@ agent_suite() { fewer ACCEDE_TEST_STATEMENTS=200 ACCEDE_TEST_PAIRS=60 suite rm-a
 area_agent() {
     local proxied=(random_prepared_ random_texts_through_ proof::interleaved::)
     version='on postgres' RUST_TEST_THREADS=3 agent_suite postgres:: --skip bouncer::
-    version='in the dialect of mariadb' RUST_TEST_THREADS=3 own_mariadb agent_suite store::mariadb:: \
+    version='in the dialect of mariadb' RUST_TEST_THREADS=3 agent_suite store::mariadb:: \
         --skip galera:: "${proxied[@]/#/--skip=}"
-    RUST_TEST_THREADS=3 own_mariadb agent_suite --skip={postgres,store::mariadb,bouncer}::
-    # CI runs the same generators on the library, whose code the proxy shares.
-    version='through the proxy' not_in_ci own_mariadb agent_suite "${proxied[@]}"
+    RUST_TEST_THREADS=3 agent_suite --skip={postgres,store::mariadb,bouncer}::
+    # The steps above run the same generators on the library, whose code the proxy shares.
+    version='through the proxy' fewer ACCEDE_TEST_STATEMENTS=100 agent_suite "${proxied[@]}"
     suite rm-agent/at:lib
     suite rm-agent:agent
     suite rm-agent:sqlite_statements
     suite rm-agent/testkit:lib
-    suite rm-agent/testkit:testkit --skip sagas::
-    version=sagas not_in_ci suite rm-agent/testkit:testkit sagas::
-    suite proxy:lib
-    suite proxy/wire:lib
+    suite rm-agent/testkit:testkit
 }
 
 proxy_suites() {
-    suite tests/system:proxy --skip={bouncer,copies,held,mysql}::
+    fewer ACCEDE_TEST_BANK=30 suite tests/system:proxy --skip={bouncer,copies,held,mysql}::
     # The held sessions' tests mostly wait, for timeouts and for processes to restart.
     version=held RUST_TEST_THREADS=4 suite tests/system:proxy held:: --skip held::bank::
     version='held, with kills' RUST_TEST_THREADS=3 suite tests/system:proxy held::bank::
+}
+
+area_proxy() {
+    version='held, with all kills' ACCEDE_TEST_ALL_KILLS=1 RUST_TEST_THREADS=3 slow suite tests/system:proxy held::bank::
+    # CI runs these on MySQL and on PostgreSQL 18, in the area "databases".
+    version='on MariaDB' not_in_ci suite tests/system:proxy mysql::
+    not_in_ci proxy_suites
+    version=copies RUST_TEST_THREADS=5 suite tests/system:proxy copies::
+    version=memory slow alone suite tests/system:proxy held::memory:: --ignored --nocapture
+    suite proxy:lib
+    suite proxy/wire:lib
 }
 
 area_system() {
@@ -106,20 +130,13 @@ area_system() {
     RUST_TEST_THREADS=4 suite coordinator/store:store --skip pgbouncer::
     local system=(fewer ACCEDE_TEST_{KILLS=15,POWER_LOSSES=15,OPEN=20000} suite tests/system:system)
     RUST_TEST_THREADS=3 "${system[@]}" --skip bouncer::
-    version='held, with all kills' ACCEDE_TEST_ALL_KILLS=1 RUST_TEST_THREADS=3 slow suite tests/system:proxy held::bank::
-    # CI runs these on MySQL and on PostgreSQL 18, in the area "databases".
-    version='on MariaDB' not_in_ci suite tests/system:proxy mysql::
-    not_in_ci proxy_suites
-    version=copies RUST_TEST_THREADS=5 suite tests/system:proxy copies::
     local raw_frames=(--skip={on_java,on_go,on_python,on_etcd,on_rnacos}:: --skip in_minutes_)
-    suite tests/system:compat "${raw_frames[@]}" --skip=seata::{applications,large}::
-    version=large not_in_ci suite tests/system:compat "${raw_frames[@]}" seata::{applications,large}::
+    suite tests/system:compat "${raw_frames[@]}"
     # The same with the daemon's log in a database, except for the tests of its files.
     version='on a store' ACCEDE_TEST_STORE=postgres ACCEDE_TEST_KILLS=50 RUST_TEST_THREADS=3 slow "${system[@]}" \
         --skip={archive,bouncer,bounds,moving,power_loss,pressure,secret_variables,services::restore}::
     version='on a store' ACCEDE_TEST_STORE=postgres slow suite tests/system:compat "${raw_frames[@]}" \
         --skip a_hundred_thousand_uuids
-    version=memory slow alone suite tests/system:proxy held::memory:: --ignored --nocapture
 }
 
 # on_store FILTER…: the cluster's tests with the log in a database. They mostly wait.
@@ -128,22 +145,32 @@ on_store() {
     version='on a store, the rest' with=mariadb-dump RUST_TEST_THREADS=4 slow suite tests/system:cluster "$@" --ignored
 }
 
+# The three simulators select the same packages, so that they share one optimized build.
+with_planted_bugs=(--profile sim --locked --package=accede-{core,sim,raft-sim} --features planted-bugs)
+
+simulated_transactions() {
+    # Naming a test switches on the features that the other two have from their dev-dependencies.
+    cargo build "${with_planted_bugs[@]}" --bin accede-sim --test stories
+    "$target/sim/accede-sim" --planted
+}
+
 # Simulates Raft and a store on many seeds, and checks that both simulators detect the log's deliberate bugs.
 simulated_clusters() {
-    local run=(cargo test --profile sim --locked -p accede-raft-sim --features planted-bugs)
+    local run=(cargo test "${with_planted_bugs[@]}" --test={raft,store}_sim)
     ACCEDE_TEST_RAFT_SEEDS=0..1000 ACCEDE_TEST_STORE_SEEDS=0..1000 "${run[@]}"
     "${run[@]}" -- --ignored
 }
 
 area_cluster() {
-    suite tests/raft-sim:raft_sim
+    # The step with planted bugs runs a thousand seeds of each, optimized.
+    fewer ACCEDE_TEST_RAFT_SEEDS=0..3 suite tests/raft-sim:raft_sim
     suite tests/raft-sim:store_sim
     suite tests/sim:runs
     alone suite tests/system:cluster --skip hosts:: --skip released_cluster \
         --skip=::on_{postgres,mariadb,pgbouncer,mysql}
-    not_in_ci alone on_store ::on_postgres ::on_mariadb
+    alone on_store ::on_postgres ::on_mariadb
     slow alone task 'planted bugs in the log' simulated_clusters
-    slow alone task 'planted bugs in the simulator' ./dev sim --planted
+    slow alone task 'planted bugs in the simulator' simulated_transactions
 }
 
 area_demo() {
@@ -156,18 +183,24 @@ area_demo() {
     suite examples/shop/gateway:lib
 }
 
+# seata_suite VERSION DIALECT
+seata_suite() {
+    server=${server:-$2} version="with Seata $1" ACCEDE_TEST_SEATA=$1 suite tests/system:compat "seata::on_java::on_$2"
+}
+
 area_compat() {
     local seata
     version='with one client of each' suite tests/system:compat seata::on_java::on_postgres on_python::
     with=etcd not_in_ci suite tests/system:compat on_java:: on_go:: on_etcd:: \
         --skip=seata::on_java::on_{postgres,mariadb}
-    for seata in 1.4.2 1.5.2 1.6.1 1.8.0 2.5.0-starter 2.6.0; do
-        version="with Seata $seata" ACCEDE_TEST_SEATA=$seata slow suite tests/system:compat seata::on_java::on_{postgres,mariadb}
+    # Each version on one database, and the oldest and the newest also on MySQL.
+    for seata in 1.4.2 1.6.1 2.5.0-starter; do
+        slow seata_suite "$seata" postgres
+        long seata_suite "$seata" mariadb
     done
-    for seata in 1.4.2 2.6.0; do
-        version="with Seata $seata" ACCEDE_TEST_SEATA=$seata with=mysql slow on_mysql \
-            suite tests/system:compat seata::on_java::on_mariadb
-    done
+    for seata in 1.5.2 1.8.0 2.6.0; do slow seata_suite "$seata" mariadb; done
+    for seata in 1.5.2 1.8.0; do long seata_suite "$seata" postgres; done
+    for seata in 1.4.2 2.6.0; do with=mysql slow on_mysql seata_suite "$seata" mariadb; done
     version='with r-nacos' with=rnacos slow suite tests/system:compat on_rnacos::
     version='with long waits' slow suite tests/system:compat in_minutes_
     slow demo_run --clients seata
@@ -237,8 +270,9 @@ area_databases() {
     # The area "cluster" runs the same tests on PostgreSQL and MariaDB.
     not_in_ci on_store ::on_pgbouncer ::on_mysql
     not_in_ci short_demo_run --database mysql --mode at
-    for mode in xa tcc saga; do slow short_demo_run --database mysql --mode "$mode"; done
-    slow demo_run --store --database mysql
+    slow demo_run --database mysql --mode saga
+    for mode in xa tcc; do long demo_run --database mysql --mode "$mode"; done
+    long demo_run --store --database mysql
 }
 
 area_adapters() {
@@ -262,7 +296,7 @@ traces_in_collector() {
 
 area_browser() {
     suite tests/system:browser
-    with=recent-go slow task 'traces in the collector' traces_in_collector
+    with=recent-go builds=tests/system:browser slow task 'traces in the collector' traces_in_collector
 }
 
 area_guide() {
@@ -281,10 +315,9 @@ area_guide() {
 }
 
 area_matrix() {
-    local database mode
+    local mode
     slow suite coordinator/core:stories small_worlds::
-    slow task 'planted bugs in small worlds' \
-        cargo test --profile sim --locked -p accede-core --features planted-bugs --test stories small_worlds::
+    slow task 'planted bugs in small worlds' cargo test "${with_planted_bugs[@]}" --test stories small_worlds::
     suite tests/models:models
     suite tests/models:lib
     suite tests/fuzz:replay
@@ -294,16 +327,17 @@ area_matrix() {
     version=cluster slow suite tests/bench:accede-bench cluster::
     slow suite tests/bench:orders in_rust
     version='in Java' slow suite tests/bench:orders in_java
-    not_in_ci demo_run --mode xa
-    # CI runs the mixed mode, and messages on SQLite.
-    for mode in tcc saga 3pc message; do slow demo_run --mode "$mode"; done
+    # With those of the areas "demo" and "databases", these shops cover each mode, database and log.
+    for mode in xa tcc; do not_in_ci demo_run --database mariadb --mode "$mode"; done
+    for mode in 3pc message; do slow demo_run --mode "$mode"; done
+    for mode in xa tcc saga; do long demo_run --mode "$mode"; done
+    for mode in at saga; do long demo_run --database mariadb --mode "$mode"; done
     not_in_ci demo_run --gateway
-    for mode in at xa saga; do slow short_demo_run --database mariadb --mode "$mode"; done
-    not_in_ci short_demo_run --database mariadb --mode tcc
     not_in_ci short_demo_run --database sqlite
     slow demo_run --cluster
     demo_run --store --scenario=leader-killed
-    for database in postgres mariadb; do slow demo_run --store --database "$database"; done
+    slow demo_run --store --database mariadb
+    long demo_run --store --database postgres
     not_in_ci alone suite tests/system:cluster hosts::
 }
 
@@ -322,9 +356,11 @@ area_release() {
     slow alone task 'crates compile' packed_crates_compile
     with=zig slow alone task 'check for macOS' compiles_for_macos
     slow alone task "API of $last_release" api_is_compatible
-    for commit in "${releases[@]}"; do slow alone task "upgrade from $commit" upgrade_from "$commit"; done
-    with=$languages slow alone task "starter projects of $last_release" released_starters_work
-    with=$languages slow alone task "examples of $last_release" released_examples_work
+    for commit in "${releases[@]}"; do
+        builds=tests/system:cluster slow alone task "upgrade from $commit" upgrade_from "$commit"
+    done
+    with=$languages builds=tests/system:guide slow alone task "starter projects of $last_release" released_starters_work
+    with=$languages builds=$shop_programs slow alone task "examples of $last_release" released_examples_work
     with='musl perl' slow alone task "$native" ./dev package
     version='with the packages' with=$languages ACCEDE_TEST_PACKAGES=$PWD/target/package \
         after=$native slow alone suite tests/system:guide tutorial_works_ --include-ignored

@@ -46,7 +46,7 @@ checkout_demo() {
     local argument arguments=()
     for argument in "$@"; do [ "$argument" = --checkout ] || arguments+=("$argument"); done
     if [[ " $* " =~ \ (--help|-h)\  ]] ||
-        { need_checkout "$@" && cargo build "${core[@]}" "${test_features[@]}" --bin=accede >&2; }; then
+        { need_checkout "$@" && cargo build "${workspace[@]}" --bin=accede >&2; }; then
         ACCEDE_TEST_DAEMON=$target/debug/accede exec examples/checkout/run "${arguments[@]}"
     fi
     build_failed "$(option mode "$@")" postgres "$@"
@@ -85,7 +85,7 @@ demo() {
         set -- "$@" --database sqlite
     fi
     if need "$needed" && build_other_shop "$@" &&
-        cargo build "${core[@]}" "${test_features[@]}" "${programs[@]}" >&2; then
+        cargo build "${workspace[@]}" "${programs[@]}" >&2; then
         # The checkout needs PostgreSQL.
         if is_polyglot "$@" && [ "${database:-postgres}" = postgres ] &&
             [[ ! " $* " =~ \ (--help|-h|--version|-V|--keep|--scenario)[\ =] ]]; then

@@ -27,9 +27,10 @@ package_folder() {
 build_quick() {
     need python
     say 'building an unoptimized binary for this machine, without Kafka …'
-    cargo build --profile quick --locked -p accede-cli --features nats,rabbitmq,redis >&2
+    # After the demo, this compiles only the two brokers' clients, and the agent, the proxy and the binary with them.
+    cargo build "${workspace[@]}" --bin accede --features accede-cli/nats,accede-cli/rabbitmq,accede-cli/redis >&2
     rm -rf "$1"
-    install -D "$target/quick/accede" "$1/accede"
+    install -D --strip "$target/debug/accede" "$1/accede"
     python3 coordinator/packaging/pack.py "$1/accede" "$1" >/dev/null
 }
 

@@ -4,18 +4,18 @@
 # Each area is evaluated twice: to collect what to install and build, and then to run it.
 
 planning=true
-# The built test executables, and those that an area runs, keyed by DIR:TARGET.
-declare -A executables=() planned=()
-# Cargo's flags for the integration tests and programs that are needed, and for the unit tests.
-targets=() unit_targets=()
+# The test executables that belong to an area, keyed by DIR:TARGET.
+declare -A planned=()
 # The names of the steps that this run takes, and of those that an earlier run of --slow has passed.
 chosen=() passed_before=()
 # What the words below say about the current step.
-tier=usual start=step with='' after='' version='' server='' has_own_mariadb=false
+tier=usual start=step with='' builds='' after='' version='' server=''
 
 alone() { start=step_alone "$@"; }
 
 slow() { tier=slow "$@"; }
+
+long() { tier=long "$@"; }
 
 not_in_ci() { tier=not_in_ci "$@"; }
 
@@ -27,12 +27,12 @@ fewer() {
     "$@"
 }
 
-# Every step is in exactly one of the scopes ci and slow.
+# No step is in both of the scopes ci and slow.
 is_in_scope() {
     case $scope in
-        usual) [ "$tier" != slow ] ;;
+        usual) [[ $tier =~ ^(usual|not_in_ci)$ ]] ;;
         ci) [ "$tier" = usual ] ;;
-        slow) [ "$tier" != usual ] ;;
+        slow) [[ $tier =~ ^(slow|not_in_ci)$ ]] ;;
         long) true ;;
     esac
 }
@@ -40,7 +40,8 @@ is_in_scope() {
 # task NAME COMMAND…
 task() {
     local title="$1${version:+ $version}"
-    local name="$area $title"
+    local name="$area $title" needed
+    if [ -n "$only_executable" ] && [ "$builds" != "$only_executable" ]; then return 0; fi
     if ! is_in_scope || [[ ${title,,} != *"${filter,,}"* ]]; then return 0; fi
     if has_passed_before "$name"; then
         if $planning; then passed_before+=("$name"); fi
@@ -48,18 +49,31 @@ task() {
         chosen+=("$name")
         # shellcheck disable=SC2206 # Several words.
         wanted+=(${needs[$area]} $with)
+        for needed in $builds ${needs[$area]:+accede accede-test-servers}; do to_build["$needed"]=1; done
     else
         "$start" "$name" ${after:+if_passed "$area $after"} "${@:2}"
         ran_any=true
     fi
 }
 
-# The executables are started directly, because cargo would lock the target directory, and could not pick one crate's
-# unit tests without changing the features.
+# filters_match DIR:TARGET ARGUMENT…: after a test is renamed, a filter could select nothing, and its step would pass.
+filters_match() {
+    local tests argument previous=''
+    tests=$("${executables[$1]}" --list "${@:2}")
+    for argument in "${@:2}"; do
+        if [[ $tests != *': test'* || ($argument != -* && $previous != --skip && $tests != *"$argument"*) ]]; then
+            echo "error: no test of $1 matches $argument in: ${*:2}"
+            return 1
+        fi
+        previous=$argument
+    done
+}
+
+# The executables are started directly, because cargo would lock the target directory.
 run_suite() (
     cd "${1%:*}" || return
     # Without the shared server's URL, the executable starts one of the kind that was asked for.
-    if [ "${ACCEDE_TEST_SERVER:-}" = mysql ] || $has_own_mariadb; then unset ACCEDE_TEST_MARIADB_URL; fi
+    if [ "${ACCEDE_TEST_SERVER:-}" = mysql ]; then unset ACCEDE_TEST_MARIADB_URL; fi
     if [ -n "${ACCEDE_TEST_POSTGRES:-}" ]; then
         unset ACCEDE_TEST_DATABASE_URL
         # pg_dump refuses a server that is newer than itself.
@@ -67,32 +81,15 @@ run_suite() (
     fi
     # The guide compiles for minutes, so lower its priority: concurrent tests have timeouts.
     if [ "$area" = guide ]; then renice -n 5 -p "$BASHPID" >/dev/null; fi
-    # After a test is renamed, a filter could select nothing, and the step would pass.
-    if [ $# -gt 1 ] && [[ $("${executables[$1]}" --list "${@:2}") != *': test'* ]]; then
-        echo "error: no test of $1 matches ${*:2}"
-        return 1
-    fi
+    filters_match "$@" || return
     CARGO_MANIFEST_DIR=$PWD "${executables[$1]}" "${@:2}"
 )
-
-plan_executable() {
-    local name=${1#*:}
-    planned[$1]=1
-    is_in_scope || return 0
-    if [ "$name" = lib ]; then
-        [[ ${unit_targets[*]} = *--lib* ]] || unit_targets+=(--lib)
-    elif [[ $name =~ ^(accede|shop) ]]; then
-        unit_targets+=("--bin=$name")
-    else
-        targets+=("--test=$name")
-    fi
-}
 
 suite() {
     local executable=$1 filter=$filter matches
     shift
-    if $planning; then plan_executable "$executable"; fi
-    is_in_scope || return 0
+    planned[$executable]=1
+    if ! is_in_scope || [ "${only_executable:-$executable}" != "$executable" ]; then return 0; fi
     # --slow records whole steps, so its filter selects those. Otherwise it selects the tests in them.
     if [ -n "$filter" ] && [ "$scope" != slow ]; then
         if ! $planning; then
@@ -103,13 +100,14 @@ suite() {
         fi
         filter=''
     fi
-    task "$executable${server:+ on $server}" run_suite "$executable" "$@"
+    builds=$executable task "$executable${server:+ on $server}" run_suite "$executable" "$@"
 }
+
+shop_programs='shop-demo shop-order shop-stock shop-account shop-front shop-gateway'
 
 demo_run() {
     local name="shop ${*//--scenario=*/}"
-    targets+=(--bin=shop-{demo,order,stock,account,front,gateway})
-    task "$(xargs <<<"${name//--/}")" demo_passes "$@"
+    builds=$shop_programs task "$(xargs <<<"${name//--/}")" demo_passes "$@"
 }
 
 client_run() { task "$*" clients/testing/with-proxy "clients/$1" "${@:2}"; }
@@ -117,10 +115,6 @@ client_run() { task "$*" clients/testing/with-proxy "clients/$1" "${@:2}"; }
 checkout_run() { task "checkout ${*#--}" examples/checkout/run "$@"; }
 
 chart_run() { task "$1" tests/kubernetes/run "$1"; }
-
-# The tests' databases pile up, and each search for foreign keys opens all tables of the server. On a shared one, that
-# comes to take seconds, which slows every later step and uses up the lock waits of branches.
-own_mariadb() { has_own_mariadb=true "$@"; }
 
 on_mysql() { server=MySQL ACCEDE_TEST_SERVER=mysql "$@"; }
 

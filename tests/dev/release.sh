@@ -65,16 +65,19 @@ describe_api() {
     # Only for rustdoc: the build scripts of some dependencies would switch to unstable code.
     printf '#!/bin/sh\nRUSTC_BOOTSTRAP=1 exec rustdoc "$@" %s\n' "$flags" >"$released/rustdoc"
     chmod +x "$released/rustdoc"
-    RUSTDOC=$released/rustdoc cargo_in "$released/source" doc "${everything[@]}" --no-deps --lib \
+    RUSTDOC=$released/rustdoc cargo_in "$released/source" doc --locked --workspace --no-deps --lib "${all_brokers[@]}" \
+        --features accede-tm-client/reqwest,accede-rm-agent/reqwest,accede-testkit/coordinator \
         --features accede-proxy-hooks/diesel,accede-proxy-hooks/deadpool-postgres,accede-proxy-hooks/tokio-postgres
     (cd "$released/source" && crates '.name + "/" + (.features | keys[])') | sort >"$released/build/doc/features"
     mv "$released/build/doc" "$2"
 }
 
 api_is_compatible() {
-    local old=$released/api-$last_release new=$released/api libraries library removed status=0
+    local old new=$released/api libraries library removed status=0
     need cargo-semver-checks
-    describe_api "$last_release" "$old"
+    # The description's format changes with the compiler.
+    old=$released/api-$last_release-$(rustc --version | cut -d ' ' -f 2)
+    [ -d "$old" ] || describe_api "$last_release" "$old"
     describe_api "$(working_tree)" "$new"
     libraries=$(crates "$for_users"' | .targets[] | select(.kind == ["lib"]).name')
     for library in ${libraries:?}; do

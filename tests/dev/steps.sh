@@ -56,7 +56,7 @@ time_limit() {
         echo $((3 * 3600))
     elif [ "$scope" = slow ]; then
         echo $((90 * 60))
-    elif [[ $1 =~ ^(build|downloads|doctests)$|^(guide|packages) ]]; then
+    elif [[ $1 =~ ^(build|downloads|doctests|lints)$|^(guide|packages) ]]; then
         # These compile, which takes long on a small machine.
         echo 3600
     else

@@ -1,73 +1,5 @@
 # shellcheck shell=bash
-# Implements ./dev test and ./dev check. Sourced by ./dev.
-
-# Features depend on the packages that are selected. So there are just two selections: the default members
-# for the demo and the core areas, and the whole workspace for the rest.
-core=(--locked --features
-    'accede-link/reqwest,accede-tm-client/reqwest,accede-rm-agent/reqwest,accede-testkit/coordinator')
-everything=("${core[@]}" --workspace --features 'accede-brokers/all,accede-brokers/kafka-tls')
-# Any test target switches on the features of all dev-dependencies, so builds that name this small one
-# share their dependencies with the tests.
-test_features=(--test session)
-
-# The tests build the agent without sqlx's macros, so ./dev check and the slow rustdoc step check it with them.
-linted=("${everything[@]}" --features accede-rm-agent/check-with-sqlx-macros)
-
-shell_scripts() { git grep -lE '^(#!.*[/ ](ba)?sh|# shellcheck shell=.*)$' -- ':!*.md' ':!*.rs'; }
-
-# Clippy can compile as well as check. That spares a second pass over the workspace and all its dependencies.
-compiled_by_clippy=(--config 'build.rustc-workspace-wrapper="clippy-driver"')
-
-lint_without_compiling() {
-    cargo fmt --all --check
-    # shellcheck disable=SC2046 # No path has a space.
-    shellcheck --external-sources --check-sourced $(shell_scripts | grep -v ^tests/dev/)
-    # Advisories change from day to day. They are checked by hand before a release.
-    cargo deny --all-features check bans licenses sources --hide-inclusion-graph
-}
-
-lint() {
-    lint_without_compiling
-    cargo clippy "${linted[@]}" --all-targets -- -D warnings
-    build_documentation
-}
-
-# Cargo repeats the warnings of crates that it does not compile again, so the log has them all.
-lint_after_build() {
-    lint_without_compiling
-    if grep -qE '^warning: .* generated [0-9]+ warning' "$(log_of build)"; then
-        grep -v '^ *Compiling ' "$(log_of build)"
-        echo 'error: the build had warnings'
-        return 1
-    fi
-}
-
-build_documentation() {
-    # The example switches on the features of dev-dependencies, so that Clippy's work is reused.
-    RUSTDOCFLAGS='-D warnings' cargo doc "${linted[@]}" --no-deps --keep-going --lib --example=booking \
-        --bin={accede,accede-bench,shop-{account,demo,front,order,stock}}
-}
-
-build() {
-    local programs=() messages=$logs/artifacts.json cargo=(--message-format=json-render-diagnostics "${selection[@]}")
-    if [ "$scope" != usual ]; then cargo+=(--examples --keep-going); fi
-    if [ ${#areas[@]} -gt 1 ] || [ "$scope" != usual ]; then
-        cargo build "${cargo[@]}" --bins --tests >"$messages"
-        return
-    fi
-    if [ -n "${needs[${areas[0]}]}" ]; then programs=(--bin={accede,accede-test-servers}); fi
-    cargo build "${cargo[@]}" "${test_features[@]}" "${programs[@]}" "${targets[@]}" >"$messages"
-    [ ${#unit_targets[@]} = 0 ] || cargo test --no-run "${cargo[@]}" "${unit_targets[@]}" >>"$messages"
-}
-
-find_executables() {
-    local folder kind name path
-    while IFS='|' read -r folder kind name path; do
-        if [ "$kind" = lib ] || [ "$kind" = proc-macro ]; then name=lib; fi
-        executables[${folder#"$PWD"/}:$name]=$path
-    done < <(sed -nE 's#.*"manifest_path":"([^"]*)/Cargo.toml","target":\{"kind":\["([^"]*)"\][^}]*"name":"([^"]*)".*"test":true\},"features".*"executable":"([^"]*)".*#\1|\2|\3|\4#p' \
-        "$logs/artifacts.json")
-}
+# Implements ./dev test. Sourced by ./dev.
 
 # Fails for a test executable that would silently never run.
 every_executable_has_an_area() {
@@ -75,6 +7,13 @@ every_executable_has_an_area() {
     for name in "${!executables[@]}"; do
         [ -n "${planned[$name]:-}" ] || { echo "error: $name is not assigned to an area; add it to tests/dev/areas.sh"; return 1; }
     done
+}
+
+# The other areas run the same tests, so CI checks only that no rename has left a filter of the basics without a match.
+basics_select_tests() {
+    # shellcheck disable=SC2317 # area_basics calls it.
+    suite() { filters_match "$@"; }
+    area_basics
 }
 
 start_databases() {
@@ -132,7 +71,7 @@ plan_areas() {
 }
 
 setup() {
-    local areas=("${all_areas[@]}") wanted=(librdkafka linters shellcheck) filter=''
+    local areas=("${all_areas[@]}") wanted=(linters shellcheck) filter='' only_executable=''
     plan_areas
     need "${wanted[@]}"
     say 'all dependencies are installed'
@@ -156,11 +95,14 @@ read_test_arguments() {
     if $only_lists && $json; then wrong_use '--list cannot be combined with --json'; fi
     if [ ${#words[@]} -gt 0 ]; then
         [[ -v needs[${words[0]//[^a-z]/-}] ]] || wrong_use "unknown area ${words[0]}"
-        [ ${#words[@]} -le 2 ] || wrong_use 'test accepts at most one area and one filter'
+        if [[ ${words[1]:-} =~ ^[^:\ ]+:[^:\ ]+$ ]] && [ -d "${words[1]%:*}" ]; then
+            only_executable=${words[1]} words=("${words[0]}" "${words[@]:2}")
+        fi
+        [ ${#words[@]} -le 2 ] || wrong_use 'test accepts at most one area, one executable as DIR:TARGET and one filter'
         [ "$scope" != ci ] || wrong_use '--all cannot be combined with an area'
         areas=("${words[0]}") filter=${words[1]:-}
     elif [ "$scope" = usual ]; then
-        areas=("${core_areas[@]}")
+        areas=(basics)
     else
         areas=("${all_areas[@]}")
     fi
@@ -169,15 +111,21 @@ read_test_arguments() {
 }
 
 nothing_matches() {
-    say "error: nothing in ${areas[0]} has \"$filter\" in its name; --list prints the steps, with or without --slow"
+    local wish=$only_executable${only_executable:+${filter:+ }}$filter
+    say "error: nothing in ${areas[0]} matches \"$wish\"; --list prints the steps, with or without --slow"
     exit 2
 }
 
 run_steps() {
-    local area ran_any=false
-    # The build needs none of them, and they take minutes on a new machine.
-    if $with_lints; then step downloads need_downloads "${wanted[@]}"; fi
-    step build build
+    local area ran_any=false build_lints=false
+    if $with_lints; then
+        if can_lint_while_building; then build_lints=true; fi
+        # The build needs none of them, and they take minutes on a new machine.
+        step downloads need_downloads "${wanted[@]}"
+        COMPILE_WITH_CLIPPY=$build_lints step build build_everything
+    else
+        step build build_for_chosen_steps
+    fi
     wait_for_steps
     all_passed || return 0
     find_executables
@@ -185,12 +133,11 @@ run_steps() {
     # The unit tests of macros link the standard library dynamically.
     LD_LIBRARY_PATH=$(rustc --print target-libdir)${LD_LIBRARY_PATH:+:$LD_LIBRARY_PATH}
     export LD_LIBRARY_PATH
-    if [ ${#areas[@]} -gt 1 ] && [ "$scope" != slow ]; then
-        step doctests cargo test "${selection[@]}" --doc --no-fail-fast
-    fi
     if $with_lints; then
+        if $build_lints; then step lints lint_after_build; else step_alone lints lint_code; fi
+        step doctests cargo test "${workspace[@]}" --doc --no-fail-fast
         step 'every executable has an area' every_executable_has_an_area
-        step lints lint_after_build
+        step 'the basics select tests' basics_select_tests
     fi
     if [[ " ${wanted[*]} " = *' mariadb '* ]]; then start_databases; fi
     for area in "${areas[@]}"; do "area_$area"; done
@@ -198,7 +145,7 @@ run_steps() {
 }
 
 run_tests() {
-    local areas filter='' only_lists=false with_lints=false wanted=() selection=("${core[@]}") status=0
+    local areas filter='' only_executable='' only_lists=false with_lints=false wanted=() status=0
     read_test_arguments "$@"
     if [ "$scope" = slow ]; then
         # A result is recorded by its step's name, so the step must run on the servers that the name says.
@@ -212,21 +159,15 @@ run_tests() {
         wanted+=(linters shellcheck)
     fi
     if $with_lints || [ "$scope" = slow ]; then export ACCEDE_TEST_NO_SKIPS=1; fi
-    if [ "$scope" != usual ] || [[ " ${core_areas[*]} " != *" ${areas[0]} "* ]]; then
-        selection=("${everything[@]}")
-        wanted+=(librdkafka)
-    fi
-    if [ "$scope" != usual ]; then selection+=("${compiled_by_clippy[@]}"); fi
     plan_areas
-    if [ -n "$filter" ] && [ -z "${chosen[*]}${passed_before[*]}" ]; then nothing_matches; fi
+    if [ -n "$only_executable$filter" ] && [ -z "${chosen[*]}${passed_before[*]}" ]; then nothing_matches; fi
     if [ "$scope" = slow ]; then explain_resumption; fi
     if $only_lists; then
         [ ${#chosen[@]} = 0 ] || printf '%s\n' "${chosen[@]}"
         return
     fi
     need_packages "${wanted[@]}"
-    [ "$scope" = usual ] || install_clippy
-    $with_lints || need_downloads "${wanted[@]}"
+    if $with_lints; then install_clippy; else need_downloads "${wanted[@]}"; fi
     need_versions "${wanted[@]}"
 
     begin_steps
@@ -235,13 +176,4 @@ run_tests() {
     stop_databases
     if [ "$scope" = long ]; then show_proof; fi
     return "$status"
-}
-
-check() {
-    [ "$*" = '' ] || [ "$*" = --json ] || wrong_use 'check accepts only --json'
-    [ $# = 0 ] || json=true
-    need librdkafka linters shellcheck
-    begin_steps
-    step lints lint
-    finish
 }
