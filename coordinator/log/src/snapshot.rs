@@ -4,7 +4,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::Ordering::{Relaxed, Release};
 
 use parking_lot::Mutex;
 
@@ -141,7 +141,7 @@ impl Snapshots {
             return;
         }
         let index = coverage.last.map_or(0, |mark| mark.index);
-        self.counters.snapshot_index.store(index, Relaxed);
+        self.counters.snapshot_index.store(index, Release);
         self.counters.snapshot_bytes.store(bytes, Relaxed);
         *latest = Some((coverage, file));
     }

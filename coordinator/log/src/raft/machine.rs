@@ -2,7 +2,10 @@
 
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::atomic::{
+    AtomicBool,
+    Ordering::{Relaxed, Release},
+};
 
 use futures_util::{Stream, TryStreamExt};
 use openraft::alias::SnapshotOf;
@@ -89,7 +92,7 @@ impl<S: StateMachine> Machine<S> {
         self.shared
             .counters
             .applied_index
-            .store(log_id.index, Relaxed);
+            .store(log_id.index, Release);
         if self.since_snapshot.entries >= self.every.entries
             || self.since_snapshot.bytes >= self.every.bytes
         {
@@ -113,7 +116,7 @@ impl<S: StateMachine> Machine<S> {
         self.applied = coverage.last.map(types::log_id);
         self.members = StoredMembers::new(coverage.membership_entry.map(types::log_id), members);
         let index = coverage.last.map_or(0, |mark| mark.index);
-        self.shared.counters.applied_index.store(index, Relaxed);
+        self.shared.counters.applied_index.store(index, Release);
         Ok(())
     }
 

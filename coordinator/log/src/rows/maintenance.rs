@@ -2,7 +2,7 @@
 
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::Ordering::{Relaxed, Release};
 
 use futures_util::FutureExt as _;
 use tokio::task::JoinHandle;
@@ -101,7 +101,7 @@ async fn save(
     snapshots::write(instance, &mut database, at.link(), content).await?;
     instance.update(|state| state.needs_snapshot = false);
     counters.snapshots.fetch_add(1, Relaxed);
-    counters.snapshot_index.store(at.last_index(), Relaxed);
+    counters.snapshot_index.store(at.last_index(), Release);
     counters
         .snapshot_bytes
         .store(content.1.len() as u64, Relaxed);

@@ -1,7 +1,7 @@
 //! An instance's copy of the state, and how it follows the log.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::Ordering::{Relaxed, Release};
 
 use prost::Message;
 use tokio::sync::Mutex;
@@ -97,8 +97,8 @@ impl Instance {
             let mut machine = Arc::clone(machine).lock_owned().await;
             let restore = move || {
                 machine.restore(&content)?;
-                counters.applied_index.store(index, Relaxed);
-                counters.snapshot_index.store(index, Relaxed);
+                counters.applied_index.store(index, Release);
+                counters.snapshot_index.store(index, Release);
                 counters.snapshot_bytes.store(content.len() as u64, Relaxed);
                 Ok::<_, String>(())
             };
@@ -232,7 +232,7 @@ impl<S: StateMachine> Replica<S> {
     /// Makes a row that is in the database the last one.
     pub(super) fn remember(&mut self, row: Row) {
         let counters = &self.instance.0.counters;
-        counters.durable_index.store(row.last_index(), Relaxed);
+        counters.durable_index.store(row.last_index(), Release);
         self.growth.entries += if row.kind == Kind::ENTRIES {
             row.span
         } else {
@@ -244,6 +244,6 @@ impl<S: StateMachine> Replica<S> {
 
     pub(super) fn mark_applied(&self) {
         let applied = &self.instance.0.counters.applied_index;
-        applied.store(self.tail.last().last_index(), Relaxed);
+        applied.store(self.tail.last().last_index(), Release);
     }
 }

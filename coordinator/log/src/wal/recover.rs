@@ -6,7 +6,7 @@ use std::io;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::Ordering::{Relaxed, Release};
 
 use memmap2::MmapMut;
 use parking_lot::Mutex;
@@ -467,7 +467,7 @@ impl ScannedLog<'_> {
         let counters = Arc::clone(&factory.counters);
         counters
             .durable_index
-            .store(memory.last().map_or(0, |mark| mark.index), Relaxed);
+            .store(memory.last().map_or(0, |mark| mark.index), Release);
         let shared = Arc::new(Shared {
             memory: Mutex::new(memory),
             counters,

@@ -7,7 +7,7 @@ use std::any::Any;
 use std::collections::VecDeque;
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::Ordering::{Relaxed, Release};
 
 use super::format::{self, END_MARK, HEADER_BYTES, Kind, Record, SEAL_BYTES, Salt};
 use super::locations::WrittenEntry;
@@ -352,7 +352,7 @@ impl Writer {
             .entries
             .fetch_add(self.written.len() as u64, Relaxed);
         if let Some(last) = self.written.last() {
-            counters.durable_index.store(last.index, Relaxed);
+            counters.durable_index.store(last.index, Release);
             self.shared
                 .memory
                 .lock()
