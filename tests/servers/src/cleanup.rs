@@ -32,7 +32,11 @@ pub(crate) fn owner_suffix() -> String {
 }
 
 fn owner_has_ended(database: &str) -> bool {
-    let id = database.rsplit_once("_thread").map(|(_, id)| id.parse());
+    // A test may derive the names of further databases by appending to its own.
+    let suffix = database.rsplit_once("_thread").map(|(_, suffix)| suffix);
+    let id = suffix
+        .and_then(|suffix| suffix.split('_').next())
+        .map(str::parse);
     matches!(id, Some(Ok::<u32, _>(id)) if !Path::new(&format!("/proc/{id}")).exists())
 }
 

@@ -323,6 +323,14 @@ async fn begin_fails_when_too_many_begin_requests_are_unconfirmed() {
         frames.iter().any(|frame| frame.0 == 2 && is_begin(frame))
     })
     .await;
-    open.push(client.begin(options()).await.unwrap());
+    // The confirmations may still be on their way.
+    let has_room = async {
+        while let Err(error) = client.begin(options()).await {
+            assert!(matches!(error, Error::TooManyBegins { .. }), "{error}");
+        }
+    };
+    tokio::time::timeout(Duration::from_secs(30), has_room)
+        .await
+        .expect("a begin succeeds");
     client.shutdown().await;
 }

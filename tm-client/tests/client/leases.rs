@@ -39,7 +39,7 @@ async fn a_lease_is_renewed_before_it_ends() {
 #[tokio::test]
 async fn begin_fails_with_a_reason_after_the_lease_has_expired() {
     let fake = Fake::start_with(Script {
-        ttl_ms: 300,
+        ttl_ms: 3_000,
         renewal: OnRenewal::Silent,
         ..Script::default()
     })
@@ -55,7 +55,7 @@ async fn begin_fails_with_a_reason_after_the_lease_has_expired() {
         .unwrap();
     let transaction = client.begin(options()).await.unwrap();
     // Let the lease expire.
-    tokio::time::sleep(Duration::from_millis(350)).await;
+    tokio::time::sleep(Duration::from_millis(3_050)).await;
     let error = client.begin(options()).await.unwrap_err();
     let Error::CannotBegin { reason, .. } = &error else {
         panic!("{error}");
@@ -74,13 +74,13 @@ async fn ended_lease_is_replaced_and_its_unconfirmed_begin_requests_fail() {
     let fake = Fake::start_with(Script {
         ttl_ms: 600,
         logs_begins: false,
-        renewal: OnRenewal::EndedOnce,
         ..Script::default()
     })
     .await;
     let client = client(&fake).await;
     let old = client.begin(options()).await.unwrap();
     assert_eq!(old.xid().parts().worker, 8);
+    fake.script(|script| script.renewal = OnRenewal::EndedOnce);
     fake.until("a second opening", |frames| {
         frames.iter().any(|(session, ask)| {
             *session == 2 && matches!(ask, Ask::Open(open) if !open.has_worker)

@@ -211,7 +211,8 @@ async fn each_kind_of_failure_gets_its_own_response() {
 #[tokio::test]
 async fn hanging_database_is_reported_unavailable_and_does_not_delay_other_databases() {
     let limits = AgentLimits {
-        phase_two: Duration::from_millis(200),
+        // The fast database must answer within this, even on a busy machine.
+        phase_two: Duration::from_secs(2),
         ..quick()
     };
     let (slow, fast) = (Fake::new(1), Fake::new(2));

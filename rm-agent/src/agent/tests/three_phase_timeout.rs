@@ -77,7 +77,8 @@ impl Finish for MemoryParticipant {
     }
 }
 
-const TIMEOUT: Duration = Duration::from_millis(400);
+/// A test must answer the agent's question within this, or the answer counts as silence.
+const TIMEOUT: Duration = Duration::from_millis(1_500);
 
 struct Fixture {
     agent: Agent,

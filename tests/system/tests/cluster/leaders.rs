@@ -53,6 +53,7 @@ async fn clients_follow_the_leader_and_followers_forward_calls(log: Log) -> Resu
     let before = begin(&mut unary, 60_000).await?;
     world.kill(leader);
     lists.until_progress().await?;
+    world.until_page(follower, "readyz", 200, "").await?;
     let after = begin(&mut unary, 60_000).await?;
     let worker = |of: CommitRequest| accede_core::Xid::new(of.xid).unwrap().worker();
     ensure!(

@@ -222,23 +222,39 @@ impl World {
             .collect()
     }
 
+    /// Waits until all members see each other and the same leader, and returns that leader. One
+    /// member's view is not enough: a client learns only the addresses that the leader knows.
     pub(crate) async fn until_healthy(&self) -> Result<u8> {
         until(async || {
-            let status: Value = self.accede("cluster status --json").await?.parse()?;
-            let members = status["members"].as_array().context("no members")?;
-            let is_current = |one: &&Value| {
-                one["present"] == true && one["behind_ms"].as_u64().is_some_and(|ms| ms < 600)
-            };
-            let count = self.configured.len();
-            let all_vote = status["voters"] == count && status["voters_present"] == count;
-            let is_whole = members.iter().filter(is_current).count() == count
-                && (all_vote || self.store.is_some());
-            let mut configured = self.configured.iter().copied();
-            let leader = configured.find(|one| status["leader"] == self.name(*one));
-            let leader = leader.filter(|_| is_whole);
-            leader.with_context(|| format!("the cluster is not whole: {status}"))
+            let mut leaders = Vec::new();
+            for &member in &self.configured {
+                leaders.push(self.leader_if_whole(member).await?);
+            }
+            leaders.dedup();
+            ensure!(
+                leaders.len() == 1,
+                "the members name the leaders {leaders:?}"
+            );
+            Ok(leaders[0])
         })
         .await
+    }
+
+    async fn leader_if_whole(&self, seen_by: u8) -> Result<u8> {
+        let command = format!("cluster status --json --coordinator {}", self.url(seen_by));
+        let status: Value = self.accede(&command).await?.parse()?;
+        let members = status["members"].as_array().context("no members")?;
+        let is_current = |one: &&Value| {
+            one["present"] == true && one["behind_ms"].as_u64().is_some_and(|ms| ms < 600)
+        };
+        let count = self.configured.len();
+        let all_vote = status["voters"] == count && status["voters_present"] == count;
+        let is_whole = members.iter().filter(is_current).count() == count
+            && (all_vote || self.store.is_some());
+        let mut configured = self.configured.iter().copied();
+        let leader = configured.find(|one| status["leader"] == self.name(*one));
+        let leader = leader.filter(|_| is_whole);
+        leader.with_context(|| format!("the cluster is not whole: {status}"))
     }
 
     /// Fetches a page as `admin`. Returns the status and the body.

@@ -28,7 +28,14 @@ async fn every_acknowledged_decision_survives_any_number_of_kills() -> anyhow::R
     let url = daemon.url();
     let agent = Agent::start(url.clone(), Default::default());
     let load = Load::start(&url, CLIENTS, Default::default())?;
+    let acknowledged = || load.acks.lock().expect("not poisoned").len();
     for kill in 0..kills {
+        // Every other kill may come while the clients are still reconnecting.
+        if kill % 2 == 0 {
+            let earlier = acknowledged();
+            let has_more = async || (acknowledged() > earlier).then_some(());
+            eventually("the load makes progress", Duration::from_secs(60), has_more).await?;
+        }
         let uptime = rand::rng().random_range(5..250);
         tokio::time::sleep(Duration::from_millis(uptime)).await;
         let before = load.acks.lock().expect("not poisoned").clone();
@@ -61,11 +68,6 @@ async fn every_acknowledged_decision_survives_any_number_of_kills() -> anyhow::R
     assert!(lost.is_empty(), "in the end: {lost:#?}");
     let mismatched = mismatched_branches(&acks, &agent.done);
     assert!(mismatched.is_empty(), "{mismatched:#?}");
-    assert!(
-        acks.len() as u64 > kills,
-        "too few acknowledged decisions: {}",
-        acks.len()
-    );
     println!("{kills} kills, {} decisions, none lost", acks.len());
     Ok(())
 }

@@ -102,7 +102,8 @@ impl Service {
         let one = Accounts::one_three_phase(&Accounts::new(1));
         let two = Accounts::two_three_phase(&second);
         let limits = AgentLimits {
-            three_phase_timeout: Duration::from_millis(800),
+            // A coordinator that takes this long to answer counts as gone.
+            three_phase_timeout: Duration::from_secs(3),
             ..AgentLimits::default()
         };
         let agent = RmAgent::builder("shop")

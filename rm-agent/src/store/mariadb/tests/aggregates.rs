@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use accede_test_servers::mariadb as server;
 use sqlx::{AssertSqlSafe, Executor as _, Row as _, mysql::MySqlPoolOptions};
 
 use super::{AtPool, Fixture, is_held, xid};
@@ -188,8 +189,11 @@ async fn largest_key_and_exists_need_one_row_of_a_large_table() {
 async fn row_inserted_during_aggregating_read_at_read_committed_is_checked() {
     const WAITING: &str = "SELECT COUNT(*) FROM information_schema.INNODB_TRX \
                            WHERE trx_state = 'LOCK WAIT' AND trx_query LIKE '%racing%'";
+    // On the shared server, other tests could keep `INNODB_TRX` from ever being refreshed.
+    let own = server::start();
     for (aggregate, id) in [("COUNT(*)", 0), ("MAX(id)", 9)] {
-        let f = Fixture::new(SCHEMA).await;
+        let url = server::database_on(&own.base_url).await;
+        let f = Fixture::at(url, SCHEMA, |builder| builder).await;
         let options = MySqlPoolOptions::new().after_connect(|connection, _| {
             let set = "SET SESSION TRANSACTION ISOLATION LEVEL READ COMMITTED";
             Box::pin(async move { connection.execute(set).await.map(drop) })
