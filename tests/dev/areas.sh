@@ -31,9 +31,9 @@ all_areas=(guide packages compat agent system proxy brokers databases adapters b
     release kubernetes cluster)
 
 declare -A needs=(
-    [basics]='postgres mariadb curl' [proxy]='postgres mariadb ip'
+    [basics]='postgres mariadb curl' [proxy]='postgres mariadb curl ip'
     [coordinator]='' [client]='' [cluster]='postgres mariadb curl'
-    [agent]='postgres mariadb' [system]='postgres mariadb ip' [demo]='postgres'
+    [agent]='postgres mariadb' [system]='postgres mariadb curl ip' [demo]='postgres'
     [compat]='postgres mariadb java recent-go pip'
     [packages]='postgres mariadb mysql curl git venv node recent-go java libpq libmariadb'
     [databases]='postgres mariadb mysql galera pgbouncer curl ip'
@@ -52,8 +52,7 @@ area_basics() {
     fewer ACCEDE_TEST_{KILLS=5,POWER_LOSSES=5} suite tests/system:system five_modes:: mixed_modes:: one_phase:: saga:: \
         tcc:: three_phase:: messages:: crash:: survives_power_losses services::locks::
     fewer ACCEDE_TEST_STATEMENTS=50 suite rm-agent:lib accepted_random_statements_ phase_one:: agent::tests::
-    fewer ACCEDE_TEST_BANK=10 suite tests/system:proxy branches:: xa:: final_tables_match_ held::commit:: \
-        mysql::transactions::
+    suite tests/system:proxy branches:: xa:: held::commit:: mysql::transactions::
     suite coordinator/server:server
     fewer ACCEDE_TEST_CASES=8 suite coordinator/core:lib
     suite rm-agent/at:lib
@@ -108,7 +107,7 @@ area_agent() {
 }
 
 proxy_suites() {
-    fewer ACCEDE_TEST_BANK=30 suite tests/system:proxy --skip={bouncer,copies,held,mysql}::
+    suite tests/system:proxy --skip={bouncer,copies,held,mysql}::
     # The held sessions' tests mostly wait, for timeouts and for processes to restart.
     version=held RUST_TEST_THREADS=4 suite tests/system:proxy held:: --skip held::bank::
     version='held, with kills' RUST_TEST_THREADS=3 suite tests/system:proxy held::bank::
@@ -162,8 +161,7 @@ simulated_clusters() {
 }
 
 area_cluster() {
-    # The step with planted bugs runs a thousand seeds of each, optimized.
-    fewer ACCEDE_TEST_RAFT_SEEDS=0..3 suite tests/raft-sim:raft_sim
+    suite tests/raft-sim:raft_sim
     suite tests/raft-sim:store_sim
     suite tests/sim:runs
     alone suite tests/system:cluster --skip hosts:: --skip released_cluster \

@@ -39,8 +39,11 @@ lint() {
     build_documentation
 }
 
-# Cargo would not hand Clippy a crate that is already compiled. And RUSTC_WRAPPER replaces the wrapper that calls it.
-can_lint_while_building() { [ ! -d "$target/debug" ] && [[ ! -v RUSTC_WRAPPER ]]; }
+# Cargo would not hand Clippy a crate that is already compiled.
+can_lint_while_building() { [ ! -d "$target/debug" ]; }
+
+# Clippy leaves this mark. It is missing if RUSTC_WRAPPER has replaced our wrapper, for example.
+clippy_has_compiled() { grep -qs CLIPPY_ARGS "$target"/debug/deps/accede_core-*.d; }
 
 lint_after_build() {
     lint_without_compiling

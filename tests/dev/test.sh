@@ -134,7 +134,11 @@ run_steps() {
     LD_LIBRARY_PATH=$(rustc --print target-libdir)${LD_LIBRARY_PATH:+:$LD_LIBRARY_PATH}
     export LD_LIBRARY_PATH
     if $with_lints; then
-        if $build_lints; then step lints lint_after_build; else step_alone lints lint_code; fi
+        if $build_lints && clippy_has_compiled; then
+            step lints lint_after_build
+        else
+            CARGO_INCREMENTAL=0 step_alone lints lint_code
+        fi
         step doctests cargo test "${workspace[@]}" --doc --no-fail-fast
         step 'every executable has an area' every_executable_has_an_area
         step 'the basics select tests' basics_select_tests
