@@ -107,7 +107,7 @@ area_agent() {
 }
 
 proxy_suites() {
-    suite tests/system:proxy --skip={bouncer,copies,held,mysql}::
+    suite tests/system:proxy --skip={bouncer,copies,held,mysql,standby}::
     # The held sessions' tests mostly wait, for timeouts and for processes to restart.
     version=held RUST_TEST_THREADS=4 suite tests/system:proxy held:: --skip held::bank::
     version='held, with kills' RUST_TEST_THREADS=3 suite tests/system:proxy held::bank::
@@ -120,6 +120,7 @@ area_proxy() {
     not_in_ci proxy_suites
     version=copies RUST_TEST_THREADS=5 suite tests/system:proxy copies::
     version=memory slow alone suite tests/system:proxy held::memory:: --ignored --nocapture
+    version='with a standby' suite tests/system:proxy standby::
     suite proxy:lib
     suite proxy/wire:lib
 }

@@ -130,6 +130,11 @@ pub(super) async fn answer(server: &mut Server<Link>) -> Result<Rows, ErrorRespo
                 error if error.is_fatal() => return Err(error),
                 error => result = Err(error),
             },
+            ((backend::NOTICE_RESPONSE, body), _) => {
+                if let Some(error) = ErrorResponse::of_unreplicated_commit(&body) {
+                    return Err(error);
+                }
+            }
             _ => {}
         }
     }

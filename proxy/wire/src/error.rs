@@ -4,7 +4,10 @@ use std::fmt;
 
 use bytes::{Bytes, BytesMut};
 
-use crate::message::{self, backend};
+use crate::{
+    codes,
+    message::{self, backend},
+};
 
 /// The body of an ErrorResponse. An error from the server reaches the client unchanged.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -32,6 +35,18 @@ impl ErrorResponse {
     #[must_use]
     pub fn read(body: &[u8]) -> Self {
         Self(Bytes::copy_from_slice(body))
+    }
+
+    /// Returns a fatal error if this notice says that a commit has stopped waiting for the
+    /// synchronous standby. PostgreSQL goes on to report success, though a failover would lose the
+    /// commit.
+    #[must_use]
+    pub fn of_unreplicated_commit(notice: &[u8]) -> Option<Self> {
+        // The warning has no SQLSTATE of its own, and its text may be translated.
+        (field(notice, b'R') == Some("SyncRepWaitForLSN")).then(|| {
+            let message = "the commit's wait for the synchronous standby was canceled";
+            Self::fatal(codes::CONNECTION_FAILURE, message)
+        })
     }
 
     /// Returns the field with this type byte, such as `b't'` for the table.

@@ -25,7 +25,7 @@ const DATABASE: &str = "shop";
 /// Commits are asynchronous by default, as some applications set them, and a crash loses the
 /// last ten seconds of those. Its replicas may be cut off for as long as a test takes.
 const POSTGRES: &str = "-c synchronous_commit=off -c wal_writer_delay=10s -c wal_keep_size=1GB \
-                        -c shared_buffers=32MB";
+                        -c shared_buffers=32MB -c max_prepared_transactions=100";
 
 /// A primary or a replica, which stops when it is dropped.
 #[derive(Debug)]

@@ -35,7 +35,7 @@ pub(super) struct Commit {
     /// Whether `commit_wanted` or `check_wanted` has already returned this commit.
     is_taken: bool,
     /// The branch to commit, or `None` for a transaction without an XID.
-    branch: Option<Branch>,
+    pub(super) branch: Option<Branch>,
     /// Kept here, because the server may end the transaction before the commit does.
     pub(super) writes: Writes,
     pub(super) rows: Rows,

@@ -108,6 +108,19 @@ impl<R: Rules> Session<R> {
         true
     }
 
+    /// Returns whether the notice makes the outcome of a branch's commit unknown, and fails that
+    /// commit if so. Without an XID, the client gets the warning, as on a direct connection.
+    fn note_unreplicated(&mut self, notice: &[u8]) -> bool {
+        if let Some(commit) = &mut self.commit
+            && commit.branch.is_some()
+            && let Some(error) = ErrorResponse::of_unreplicated_commit(notice)
+        {
+            commit.error = Some(error);
+            return true;
+        }
+        false
+    }
+
     fn handle(&mut self, tag: u8, body: &[u8]) -> Result<(), ErrorResponse> {
         if let Some(login) = &mut self.login {
             login.relay(tag, body, &mut self.io.to_client)?;
@@ -118,7 +131,7 @@ impl<R: Rules> Session<R> {
             }
             return Ok(());
         }
-        if tag == NOTICE_RESPONSE && self.note_change(body) {
+        if tag == NOTICE_RESPONSE && (self.note_change(body) || self.note_unreplicated(body)) {
             return Ok(());
         }
         let sent = self.unanswered.front();
@@ -160,7 +173,12 @@ impl<R: Rules> Session<R> {
             (Owner::Commit, _) => match (&mut self.commit, tag) {
                 (Some(commit), DATA_ROW) => commit.rows.push(message::columns(body)),
                 (Some(commit), PARAMETER_DESCRIPTION) => commit.types = body.to_vec().into(),
-                (Some(commit), ERROR_RESPONSE) => commit.error = Some(ErrorResponse::read(body)),
+                // After a fatal error, the outcome stays unknown whatever follows.
+                (Some(commit), ERROR_RESPONSE)
+                    if !commit.error.as_ref().is_some_and(ErrorResponse::is_fatal) =>
+                {
+                    commit.error = Some(ErrorResponse::read(body))
+                }
                 _ => {}
             },
             (

@@ -30,7 +30,8 @@ use crate::{
 /// The SQL expression for the timestamp of a row that the local transaction needs in order to
 /// commit. It enforces the deadline: once `$left` has passed since BEGIN on the database's clock,
 /// the expression is NULL, which the table rejects. It also turns `synchronous_commit` on if that
-/// is off, because a commit that a database crash could lose must not be reported as done.
+/// is off, because a commit that a database crash could lose must not be reported as done. And it
+/// lets warnings through, because only a warning tells of a commit that the standby lacks.
 macro_rules! in_time {
     ($left:literal) => {
         concat!(
@@ -38,6 +39,8 @@ macro_rules! in_time {
             $left,
             " AND (current_setting('synchronous_commit') <> 'off' \
              OR set_config('synchronous_commit', 'on', true) = 'on') \
+             AND (current_setting('client_min_messages') <> 'error' \
+             OR set_config('client_min_messages', 'warning', true) = 'warning') \
              THEN clock_timestamp() END"
         )
     };

@@ -32,6 +32,7 @@ mod servers;
 mod shortcuts;
 mod skipped;
 mod stale;
+mod standby;
 mod state;
 mod tls;
 mod tripwire;

@@ -90,20 +90,18 @@ pub(crate) async fn commit_prepared(pool: &AtPool, key: BranchKey) -> Result<(),
     if search.commit().await? {
         return Ok(());
     }
-    let BranchLookup {
-        name, mut pooled, ..
-    } = search;
     let read = format!(
         "SELECT status FROM accede_fence WHERE xid = {} AND branch_id = {}",
         key.xid_column(),
         key.branch_column()
     );
     let rows = sqlx::raw_sql(AssertSqlSafe(read))
-        .fetch_all(pooled.get())
+        .fetch_all(search.pooled.get())
         .await?;
-    pooled.clean();
+    search.pooled.clean();
     let status: Option<i16> = rows.first().map(|row| row.try_get(0)).transpose()?;
-    commit_missing(key, &name, status)
+    commit_missing(key, &search.name, status)?;
+    search.await_standby().await
 }
 
 /// Rolls a branch back, and keeps it from being prepared later. Durable when it returns.
@@ -163,6 +161,9 @@ impl BranchSearch for BranchLookup {
         });
         let rows = send.await?;
         self.pooled.clean();
+        if !rows.is_empty() {
+            self.await_standby().await?;
+        }
         Ok(!rows.is_empty())
     }
 
@@ -189,6 +190,29 @@ impl BranchSearch for BranchLookup {
 }
 
 impl BranchLookup {
+    /// Waits until the synchronous standby, if there is one, has all that this connection has seen.
+    /// The primary shows a prepare or a commit even if its own wait for the standby has not ended
+    /// well.
+    async fn await_standby(&mut self) -> Result<(), PhaseTwoError> {
+        // A commit waits only if it has written to the WAL, which a row does even if it is rolled
+        // back. No branch has a negative number.
+        let write = format!(
+            "{}; {}; SAVEPOINT accede; \
+             INSERT INTO accede_fence (xid, branch_id, status, resource, created) \
+             VALUES ({}, -1, {BARRED}, '', clock_timestamp()); \
+             ROLLBACK TO accede; COMMIT",
+            self.pool.begins(),
+            *PHASE_TWO_SETTINGS,
+            self.key.xid_column(),
+        );
+        self.pooled.mark_dirty();
+        sqlx::raw_sql(AssertSqlSafe(write))
+            .execute(self.pooled.get())
+            .await?;
+        self.pooled.clean();
+        Ok(())
+    }
+
     /// Switches to the role that has prepared the branch, which any of its members may, and runs
     /// `command`. That command cannot share a transaction with the switch, so this does not work
     /// behind a pooler.
