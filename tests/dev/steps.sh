@@ -172,7 +172,7 @@ finish() {
             "${rows:+,}" "$name" "${result,,}" "$seconds" "$cpu" "$reason")
     done <"$results"
     table=$(
-        echo 'The ten slowest steps, and all failed steps:'
+        echo 'The slowest steps, and all failed steps:'
         { sort -k2,2nr "$results" | awk 'NR <= 10 || $1 == "FAILED"'; echo "$verdict $SECONDS $total_cpu total"; } |
             while read -r result seconds cpu name; do result_row "$result" "$seconds" "$cpu" "$name"; done
     )

@@ -77,6 +77,22 @@ setup() {
     say 'all dependencies are installed'
 }
 
+# areas_with DIR:TARGET: says which areas run this executable, or if none does, which areas there are.
+areas_with() {
+    local area its_areas=() planning=true
+    local -A planned
+    for area in "${all_areas[@]}"; do
+        planned=()
+        "area_$area"
+        if [[ " ${!planned[*]} " = *" $1 "* ]]; then its_areas+=("$area"); fi
+    done
+    if [ ${#its_areas[@]} -gt 0 ]; then
+        echo "name one of that executable's areas before it: ${its_areas[*]}"
+    else
+        echo "the areas are: basics ${all_areas[*]}"
+    fi
+}
+
 read_test_arguments() {
     local argument words=()
     for argument in "$@"; do
@@ -94,7 +110,8 @@ read_test_arguments() {
     if $keep_passed && [ "$scope" != slow ]; then wrong_use '--keep-passed needs --slow'; fi
     if $only_lists && $json; then wrong_use '--list cannot be combined with --json'; fi
     if [ ${#words[@]} -gt 0 ]; then
-        [[ -v needs[${words[0]//[^a-z]/-}] ]] || wrong_use "unknown area ${words[0]}"
+        [[ -v needs[${words[0]//[^a-z]/-}] ]] ||
+            wrong_use "unknown area ${words[0]}; $(areas_with "${words[0]}")"
         if [[ ${words[1]:-} =~ ^[^:\ ]+:[^:\ ]+$ ]] && [ -d "${words[1]%:*}" ]; then
             only_executable=${words[1]} words=("${words[0]}" "${words[@]:2}")
         fi
@@ -111,8 +128,15 @@ read_test_arguments() {
 }
 
 nothing_matches() {
-    local wish=$only_executable${only_executable:+${filter:+ }}$filter
-    say "error: nothing in ${areas[0]} matches \"$wish\"; --list prints the steps, with or without --slow"
+    local area=${areas[0]}
+    if [ -n "$only_executable" ] && [ -z "${planned[$only_executable]:-}" ]; then
+        say "error: ./dev test $area --list has no executable $only_executable; $(areas_with "$only_executable")"
+    elif [ "$scope" = slow ] || [ -z "$filter" ]; then
+        say "error: no step of $area matches \"${filter:-$only_executable}\"; --list prints the steps, with or without --slow"
+    else
+        say "error: no test of ${only_executable:-$area} has \"$filter\" in its name, which has the form module::function"
+        say "To choose an executable instead, give its whole DIR:TARGET from ./dev test $area --list."
+    fi
     exit 2
 }
 
