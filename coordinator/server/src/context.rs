@@ -343,6 +343,8 @@ impl ServerContext {
     }
 
     pub(crate) fn render_metrics(&self) -> String {
+        // Read this first, or a new leader could report the state from before its epoch.
+        let leader = self.leader_epoch().is_some();
         let outboxes = self.outbox_reports();
         let (counts, messages) = {
             let state = self.state.read();
@@ -361,7 +363,7 @@ impl ServerContext {
             access: self.access.health(),
             queued: self.queue.len(),
             voters: self.peers.as_ref().map_or((1, 1), Peers::voters),
-            leader: self.leader_epoch().is_some(),
+            leader,
             uptime_seconds: (clock::now() - self.started).as_secs_f64(),
         })
     }

@@ -64,7 +64,10 @@ impl Instance {
     }
 
     async fn beat(&self, database: &mut Connection, beat: u64) -> Result<(), StoreError> {
-        let (id, status) = (self.0.own.id, format::encode(&self.report()));
+        let (id, status) = (
+            self.0.own.id,
+            format::encode(&self.report(self.trouble().as_ref())),
+        );
         let row = InstanceRow { id, beat, status };
         database.with(&row, |db, row| db.put_instance(row)).await?;
         self.look(database).await?;
@@ -96,8 +99,8 @@ impl Instance {
         Ok(())
     }
 
-    fn report(&self) -> Report {
-        let (state, trouble, behind) = (self.state(), self.trouble(), self.behind());
+    fn report(&self, trouble: Option<&Trouble>) -> Report {
+        let (state, behind) = (self.state(), self.behind());
         let is_current = behind.is_some_and(|behind| behind < self.0.log.scaled(CAUGHT_UP));
         Report {
             instance: self.0.own.clone(),
@@ -108,7 +111,7 @@ impl Instance {
             can_lead: is_current && trouble.is_none() && !state.is_leaving,
             wants_to_lead: self.0.own.is_isolated && !state.has_led,
             is_ahead: matches!(state.trouble, Some((Trouble::Ahead, _))),
-            problem: trouble.map(|trouble| trouble.to_string()).or(state.notice),
+            problem: trouble.map(ToString::to_string).or(state.notice),
         }
     }
 
@@ -145,6 +148,13 @@ impl Instance {
     /// unless its name is in use again.
     #[must_use]
     pub fn status(&self) -> Vec<MemberStatus> {
+        self.trouble_and_status().1
+    }
+
+    /// Returns this instance's trouble, and a [`status`](Self::status) that agrees with it.
+    #[must_use]
+    pub fn trouble_and_status(&self) -> (Option<Trouble>, Vec<MemberStatus>) {
+        let trouble = self.trouble();
         let leader = match self.leads() {
             true => Some(self.0.own.id),
             false => self.other_leader(&self.state()).map(|lead| lead.id),
@@ -154,11 +164,11 @@ impl Instance {
             let is_known = seen.has_changed || seen.at.elapsed() > self.0.log.scaled(ABSENT);
             (is_present || is_known).then_some((seen.report, is_present))
         });
-        let all = others.chain([(self.report(), true)]);
+        let all = others.chain([(self.report(trouble.as_ref()), true)]);
         let mut all: Vec<_> = all.map(|one| self.describe(one, leader)).collect();
         all.sort_by_key(|one| (one.name.clone(), !one.is_present));
         all.dedup_by(|later, first| later.name == first.name && !later.is_present);
-        all
+        (trouble, all)
     }
 
     fn describe(&self, (report, is_present): (Report, bool), leader: Option<u64>) -> MemberStatus {

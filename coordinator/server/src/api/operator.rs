@@ -27,7 +27,7 @@ use crate::{
     clock::{self, Moment, millis},
     cluster::route,
     context::ServerContext,
-    dispatch::orders::{AgentStatus, OrderLocation, ResourceOrders},
+    dispatch::orders::{AgentStatus, BranchOrder, OrderLocation, ResourceOrders},
     limits::{LIST_DEFAULT, LIST_MOST},
     telemetry::metrics::{STATUSES, by_status},
     wire::{convert, refusal, row_locks},
@@ -230,14 +230,18 @@ impl OperatorService {
 
     /// Returns the agent or URL that has a branch's order, and whether the order is waiting because
     /// no agent is connected.
-    pub(super) fn agent_of(&self, xid: Xid, branch: &core::Branch) -> (String, bool) {
-        match self.context.orders.location(xid, branch.id()) {
-            OrderLocation::Sent(agent) => (agent, false),
+    pub(super) fn agent_of(
+        &self,
+        xid: Xid,
+        branch: &core::Branch,
+        order: &BranchOrder,
+    ) -> (String, bool) {
+        match &order.location {
+            OrderLocation::Sent(agent) => (agent.clone(), false),
             OrderLocation::Waits => {
                 // A message's order can also wait because all agents of its subscription are at
                 // their limit of messages in flight.
-                let has_agent = branch.mode() == core::Mode::Message
-                    && self.context.orders.of_resource(branch.resource()).0 > 0;
+                let has_agent = branch.mode() == core::Mode::Message && order.is_served;
                 (String::new(), !has_agent)
             }
             OrderLocation::None => {
@@ -257,14 +261,15 @@ impl OperatorService {
             Some(Some(core::ActionEnd::Failed)) => "failed",
             _ => step.map_or("", |_| convert::saga::direction(branch)),
         };
-        let (mut agent, waits) = self.agent_of(xid, branch);
+        let order = self.context.orders.of_branch(xid, branch);
+        let (mut agent, waits) = self.agent_of(xid, branch, &order);
         let held = of.held().iter().find(|held| held.branch() == branch.id());
-        let holder = held.map(|_| self.context.orders.name_of(branch.agent()));
+        let holder = held.map(|_| order.own_agent);
         // A kept-open branch needs its agent even before it has an order. Only the leader knows
         // which agents are attached.
         let is_abandoned = branch.status() == core::BranchStatus::KeptOpen
             && self.context.leader_epoch().is_some()
-            && (holder == Some(None) || self.context.orders.of_resource(branch.resource()).0 == 0);
+            && (holder == Some(None) || !order.is_served);
         if agent.is_empty() && branch.status() == core::BranchStatus::KeptOpen {
             agent = holder.flatten().unwrap_or_default();
         }

@@ -52,12 +52,14 @@ impl OperatorService {
         let resources = names.into_iter().map(|(name, database)| {
             let served = orders.resources.remove(&name).unwrap_or_default();
             let (open_transactions, open_branches) = open.remove(&name).unwrap_or_default();
+            // The scan takes time, and misses the branches that were registered behind it.
+            let waiting = open_branches.min(served.waiting as u64);
             ResourceUse {
                 database_id: id_on_wire(database),
                 agents: served.agents,
                 open_transactions,
                 open_branches,
-                waiting_orders: u32::try_from(served.waiting).unwrap_or(u32::MAX),
+                waiting_orders: u32::try_from(waiting).unwrap_or(u32::MAX),
                 name: (*name).to_owned(),
             }
         });
@@ -91,11 +93,11 @@ impl OperatorService {
         let state = self.context.state.read();
         let branches = state.transaction(repair.xid).into_iter();
         let mut branches = branches.flat_map(|transaction| transaction.branches());
-        let is_stuck = |branch: &accede_core::Branch| branch.status() == BranchStatus::Stuck;
-        if branches.find(|b| b.id() == id).is_some_and(is_stuck) {
+        let branch = branches.find(|branch| branch.id() == id);
+        let Some(branch) = branch.filter(|branch| branch.status() != BranchStatus::Stuck) else {
             return Ok(());
-        }
-        match self.context.orders.location(repair.xid, id) {
+        };
+        match self.context.orders.of_branch(repair.xid, branch).location {
             OrderLocation::Sent(agent) => Err(Box::new(refusal::new(
                 accede_proto::v1::refusal::Code::BranchState,
                 format!(

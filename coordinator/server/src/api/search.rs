@@ -188,7 +188,8 @@ impl OperatorService {
             (BranchStatus::Finishing, _)
             | (BranchStatus::Registered, Action::Run)
             | (BranchStatus::KeptOpen, Action::Prepare) => {
-                match self.agent_of(transaction.xid(), branch) {
+                let order = self.context.orders.of_branch(transaction.xid(), branch);
+                match self.agent_of(transaction.xid(), branch, &order) {
                     (_, true) => WaitsFor::Agent,
                     (_, false) => WaitsFor::Answer,
                 }

@@ -104,7 +104,7 @@ impl Peers {
             Self::Raft(member) => return member.cluster_status(),
             Self::Store(instance) => instance,
         };
-        let (trouble, mut all) = (instance.trouble(), instance.status());
+        let (trouble, mut all) = instance.trouble_and_status();
         // Without the database, this instance cannot tell whether the others are running.
         if matches!(trouble, Some(Trouble::Unavailable(_))) {
             all.retain(|one| one.is_present);

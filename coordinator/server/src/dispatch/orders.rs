@@ -19,7 +19,7 @@ use std::{
     sync::Arc,
 };
 
-use accede_core::{Attempt, BranchId, Epoch, Mode, Order, ProcessId, Resource, Xid};
+use accede_core::{Attempt, Branch, BranchId, Epoch, Mode, Order, ProcessId, Resource, Xid};
 use accede_proto::{TraceContext, v1::BranchEvent};
 use parking_lot::Mutex;
 use tokio::time::Instant;
@@ -31,7 +31,7 @@ use window::Window;
 
 pub(crate) use promises::Promises;
 pub(crate) use status::{
-    AgentStatus, OrderCounts, OrderLocation, OrdersSnapshot, ResourceOrders, Service,
+    AgentStatus, BranchOrder, OrderCounts, OrderLocation, OrdersSnapshot, ResourceOrders, Service,
 };
 
 type Key = (Xid, BranchId);
@@ -378,11 +378,6 @@ impl Orders {
         }
     }
 
-    /// The name of an agent, if it is attached.
-    pub(crate) fn name_of(&self, agent: ProcessId) -> Option<String> {
-        Some(self.table.lock().agents.get(&agent)?.name.clone())
-    }
-
     pub(crate) fn snapshot(&self) -> OrdersSnapshot {
         let now = clock::now();
         let table = self.table.lock();
@@ -436,17 +431,21 @@ impl Orders {
         Service::Idle(clock::now() - left.unwrap_or(table.since).max(table.since))
     }
 
-    pub(crate) fn location(&self, xid: Xid, branch: BranchId) -> OrderLocation {
+    pub(crate) fn of_branch(&self, xid: Xid, branch: &Branch) -> BranchOrder {
         let table = self.table.lock();
-        match table.open.get(&(xid, branch)) {
+        let name_of = |agent| Some(table.agents.get(&agent)?.name.clone());
+        let location = match table.open.get(&(xid, branch.id())) {
             None => OrderLocation::None,
             Some(Open { sent: None, .. }) => OrderLocation::Waits,
             Some(Open {
                 sent: Some(sent), ..
-            }) => {
-                let agent = table.agents.get(&sent.to);
-                OrderLocation::Sent(agent.map_or_else(String::new, |agent| agent.name.clone()))
-            }
+            }) => OrderLocation::Sent(name_of(sent.to).unwrap_or_default()),
+        };
+        let agents = table.by_resource.get(branch.resource());
+        BranchOrder {
+            location,
+            is_served: agents.is_some_and(|agents| !agents.is_empty()),
+            own_agent: name_of(branch.agent()),
         }
     }
 

@@ -31,6 +31,15 @@ pub(crate) struct AgentStatus {
     pub(crate) open_orders: u32,
 }
 
+/// A branch's order and its agents at one moment.
+pub(crate) struct BranchOrder {
+    pub(crate) location: OrderLocation,
+    /// An agent of the branch's resource is attached.
+    pub(crate) is_served: bool,
+    /// The name of the agent that registered the branch, if that agent is attached.
+    pub(crate) own_agent: Option<String>,
+}
+
 /// Whether a branch's order has been sent to an agent or is still waiting, for display to
 /// operators.
 #[derive(Clone, Debug, PartialEq, Eq)]
