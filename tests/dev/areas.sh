@@ -18,7 +18,9 @@
 #   after=NAME                        it tests the files that this earlier task of its area has built
 #   slow                              only --slow and --long run it
 #   not_in_ci                         the same, but it also runs with its area
+#   only_in_area                      it runs only with its area, because a slow step includes it
 #   long                              only --long runs it, because other steps cover each of its parts
+#   bare                              it needs neither the daemon nor what its area needs
 #   alone                             no other step runs beside it, because it compiles or depends on timing
 #   fewer VARIABLE=NUMBER…            it generates this many cases instead of the test's default, except with --long
 #   on_mysql, on_older_mysql VERSION  MySQL replaces MariaDB
@@ -55,7 +57,7 @@ area_basics() {
     suite tests/system:proxy branches:: xa:: held::commit:: mysql::transactions::
     suite coordinator/server:server
     fewer ACCEDE_TEST_CASES=8 suite coordinator/core:lib
-    suite rm-agent/at:lib
+    bare suite rm-agent/at:lib
     suite tm-client:client
     alone suite tests/system:cluster clients_follow_the_leader_ survive_a_failover:: replacing_the_leader_
 }
@@ -99,7 +101,7 @@ area_agent() {
     RUST_TEST_THREADS=3 agent_suite --skip={postgres,store::mariadb,bouncer}::
     # The steps above run the same generators on the library, whose code the proxy shares.
     version='through the proxy' fewer ACCEDE_TEST_STATEMENTS=100 agent_suite "${proxied[@]}"
-    suite rm-agent/at:lib
+    bare suite rm-agent/at:lib
     suite rm-agent:agent
     suite rm-agent:sqlite_statements
     suite rm-agent/testkit:lib
@@ -114,15 +116,15 @@ proxy_suites() {
 }
 
 area_proxy() {
-    version='held, with all kills' ACCEDE_TEST_ALL_KILLS=1 RUST_TEST_THREADS=3 slow suite tests/system:proxy held::bank::
-    # CI runs these on MySQL and on PostgreSQL 18, in the area "databases".
-    version='on MariaDB' not_in_ci suite tests/system:proxy mysql::
+    if [[ $scope =~ ^(slow|long)$ ]]; then local -x ACCEDE_TEST_ALL_KILLS=1; fi
+    version='on MariaDB' suite tests/system:proxy mysql::
+    # CI runs these on PostgreSQL 18, in the area "databases".
     not_in_ci proxy_suites
     version=copies RUST_TEST_THREADS=5 suite tests/system:proxy copies::
     version=memory slow alone suite tests/system:proxy held::memory:: --ignored --nocapture
     version='with a standby' suite tests/system:proxy standby::
-    suite proxy:lib
-    suite proxy/wire:lib
+    bare suite proxy:lib
+    bare suite proxy/wire:lib
 }
 
 area_system() {
@@ -162,9 +164,9 @@ simulated_clusters() {
 }
 
 area_cluster() {
-    suite tests/raft-sim:raft_sim
-    suite tests/raft-sim:store_sim
-    suite tests/sim:runs
+    bare suite tests/raft-sim:raft_sim
+    bare suite tests/raft-sim:store_sim
+    bare suite tests/sim:runs
     alone suite tests/system:cluster --skip hosts:: --skip released_cluster \
         --skip=::on_{postgres,mariadb,pgbouncer,mysql}
     alone on_store ::on_postgres ::on_mariadb
@@ -302,7 +304,7 @@ area_guide() {
     version='without a build' suite tests/system:guide --skip getting_started:: --skip builds_and_runs \
         --skip=works_in_{python,node,go,java}
     # It makes its copy of the repository in the same folder as the step above.
-    version='in Python' not_in_ci alone suite tests/system:guide works_in_python
+    version='in Python' only_in_area alone suite tests/system:guide works_in_python
     suite tm-client/macros:lib
     task packaging tests/packaging/run
     slow alone task 'quick package' ./dev package --quick
@@ -350,7 +352,7 @@ area_kubernetes() {
 
 area_release() {
     local commit languages='venv pipx node recent-go java' native='package for this machine'
-    not_in_ci task 'crates are packed' pack_crates
+    only_in_area task 'crates are packed' pack_crates
     slow alone task 'documentation builds' build_documentation
     slow alone task 'crates compile' packed_crates_compile
     with=zig slow alone task 'check for macOS' compiles_for_macos

@@ -9,15 +9,19 @@ declare -A planned=()
 # The names of the steps that this run takes, and of those that an earlier run of --slow has passed.
 chosen=() passed_before=()
 # What the words below say about the current step.
-tier=usual start=step with='' builds='' after='' version='' server=''
+tier=usual start=step with='' builds='' after='' version='' server='' is_bare=false
 
 alone() { start=step_alone "$@"; }
+
+bare() { is_bare=true "$@"; }
 
 slow() { tier=slow "$@"; }
 
 long() { tier=long "$@"; }
 
 not_in_ci() { tier=not_in_ci "$@"; }
+
+only_in_area() { tier=only_in_area "$@"; }
 
 fewer() {
     while [[ $1 = *=* ]]; do
@@ -30,17 +34,18 @@ fewer() {
 # No step is in both of the scopes ci and slow.
 is_in_scope() {
     case $scope in
-        usual) [[ $tier =~ ^(usual|not_in_ci)$ ]] ;;
+        usual) [[ $tier =~ ^(usual|not_in_ci|only_in_area)$ ]] ;;
         ci) [ "$tier" = usual ] ;;
         slow) [[ $tier =~ ^(slow|not_in_ci)$ ]] ;;
-        long) true ;;
+        long) [ "$tier" != only_in_area ] ;;
     esac
 }
 
 # task NAME COMMAND…
 task() {
     local title="$1${version:+ $version}"
-    local name="$area $title" needed
+    local name="$area $title" needed servers=${needs[$area]}
+    if $is_bare; then servers=''; fi
     if [ -n "$only_executable" ] && [ "$builds" != "$only_executable" ]; then return 0; fi
     if ! is_in_scope || [[ ${title,,} != *"${filter,,}"* ]]; then return 0; fi
     if has_passed_before "$name"; then
@@ -48,8 +53,8 @@ task() {
     elif $planning; then
         chosen+=("$name")
         # shellcheck disable=SC2206 # Several words.
-        wanted+=(${needs[$area]} $with)
-        for needed in $builds ${needs[$area]:+accede accede-test-servers}; do to_build["$needed"]=1; done
+        wanted+=($servers $with)
+        for needed in $builds ${servers:+accede accede-test-servers}; do to_build["$needed"]=1; done
     else
         "$start" "$name" ${after:+if_passed "$area $after"} "${@:2}"
         ran_any=true
