@@ -89,11 +89,11 @@ pub const MAX_STEP_RESULT_BYTES: usize = 16 * 1024;
 /// Maximum number of columns of a table that branches change.
 pub const MAX_COLUMNS: usize = accede_at::limits::MAX_COLUMNS;
 
-/// How long a branch waits for locks: those of the database itself (`lock_timeout`), and row locks
-/// of other transactions at the coordinator.
+/// How long a branch waits for a lock, in the database itself (`lock_timeout`) or at the coordinator.
+/// The time starts again while the database's queue moves.
 pub const LOCK_WAIT: Duration = Duration::from_secs(10);
 
-/// How much shorter than the branch's remaining time its lock wait at the coordinator is, so that
+/// How much shorter than the branch's limit its lock wait at the coordinator is, so that
 /// the response arrives before the branch gives up.
 pub const LOCK_WAIT_MARGIN: Duration = Duration::from_millis(500);
 
@@ -131,6 +131,10 @@ pub const BLOCKED_AFTER: Duration = Duration::from_millis(100);
 /// and reports that to the coordinator. The coordinator does not store the reports, so a lock
 /// request that starts waiting for this transaction later is refused at the next report.
 pub const BLOCKED_AGAIN: Duration = Duration::from_millis(100);
+
+/// How often the agent reports that a transaction is blocked if it already has a branch, and so may own
+/// the row that the others are waiting for.
+pub(crate) const OWNER_BLOCKED_AGAIN: Duration = Duration::from_millis(10);
 
 /// Timeout of the query that checks whether a statement is waiting for a lock. The query occupies a
 /// phase-two connection. If it times out, the statement counts as waiting.
@@ -213,6 +217,19 @@ pub const STEP_CONNECTIONS: u32 = 8;
 /// `lock_timeout` of phase two. It is short because the order is retried, and because a waiting
 /// rollback occupies one of only a few connections.
 pub const PHASE_TWO_LOCK_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// How long an undo that holds a row waits for another lock in its first attempts. It is far below
+/// PostgreSQL's `deadlock_timeout`, and MariaDB rounds it down to no wait at all.
+pub(crate) const UNDO_BRIEF_WAIT: Duration = Duration::from_millis(20);
+
+/// How many attempts of an undo wait that briefly. Each later one waits five times as long.
+pub(crate) const UNDO_BRIEF_ATTEMPTS: u32 = 8;
+
+/// How many times an undo tries to lock its rows before the coordinator has to repeat the order.
+pub(crate) const UNDO_LOCK_ATTEMPTS: u32 = 11;
+
+/// Into how many groups an undo divides the rows of a failed statement, to find the busy one.
+pub(crate) const UNDO_SUSPECT_GROUPS: usize = 8;
 
 /// `statement_timeout` of phase two, for databases that hang.
 pub const PHASE_TWO_STATEMENT_TIMEOUT: Duration = Duration::from_secs(30);

@@ -109,7 +109,7 @@ area_agent() {
 }
 
 proxy_suites() {
-    suite tests/system:proxy --skip={bouncer,copies,held,mysql,standby}::
+    suite tests/system:proxy --skip={bouncer,copies,held,mysql,rush,standby}::
     # The held sessions' tests mostly wait, for timeouts and for processes to restart.
     version=held RUST_TEST_THREADS=4 suite tests/system:proxy held:: --skip held::bank::
     version='held, with kills' RUST_TEST_THREADS=3 suite tests/system:proxy held::bank::
@@ -122,6 +122,8 @@ area_proxy() {
     not_in_ci proxy_suites
     version=copies RUST_TEST_THREADS=5 suite tests/system:proxy copies::
     version=memory slow alone suite tests/system:proxy held::memory:: --ignored --nocapture
+    # Its orders must end within the default timeouts.
+    version=rush RUST_TEST_THREADS=1 suite tests/system:proxy rush::
     version='with a standby' suite tests/system:proxy standby::
     bare suite proxy:lib
     bare suite proxy/wire:lib

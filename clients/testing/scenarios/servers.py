@@ -44,8 +44,7 @@ class Servers:
         until("a leader", self._leader)
         port, http = self._port(), self._port()
         listen = ["--listen", f"127.0.0.1:{port}", "--http-listen", f"127.0.0.1:{http}"]
-        # On a busy machine, the last order of a rush waits longer than the default allows.
-        flags = ["--mode", self.mode, "--lock-wait", "30s", *listen]
+        flags = ["--mode", self.mode, *listen]
         if self.mode == "held":
             flags += ["--reads", "wait"]
         self._start("proxy", [self._daemon, "proxy", owner, *flags])

@@ -1,12 +1,12 @@
 //! The traits that hide database differences from the agent's shared pool and transaction code.
 //! Each database implements them in its own directory.
 
-use std::{sync::Arc, time::Instant};
+use std::{collections::HashSet, sync::Arc, time::Instant};
 
 use accede_connect::Login;
 use accede_proto::Xid;
 use futures_util::{future::BoxFuture, stream::BoxStream};
-use sqlx::{Connection, Database, Either, IntoArguments, Pool, SqlStr};
+use sqlx::{Connection, Database, Either, IntoArguments, SqlStr};
 use sqlx_core::describe::Describe;
 
 use super::{
@@ -61,8 +61,6 @@ pub(super) trait Driver: Database<Arguments: IntoArguments<Self> + Clone + Sync>
     /// Runs a statement.
     fn fetch_many(connection: &mut Self::Connection, statement: Statement<Self>)
     -> Steps<'_, Self>;
-    /// Runs a statement on any connection of a pool.
-    fn fetch_on_pool(pool: &Pool<Self>, statement: Statement<Self>) -> Steps<'_, Self>;
     /// Runs the agent's own SQL text, which may contain several statements.
     fn send(
         connection: &mut Self::Connection,
@@ -110,10 +108,6 @@ macro_rules! driver {
                 statement: Statement<Self>,
             ) -> Steps<'_, Self> {
                 sqlx::Executor::fetch_many(connection, statement)
-            }
-
-            fn fetch_on_pool(pool: &Pool<Self>, statement: Statement<Self>) -> Steps<'_, Self> {
-                sqlx::Executor::fetch_many(pool, statement)
             }
 
             fn send(
@@ -279,9 +273,9 @@ pub(super) trait Dialect: Poolable + Driver {
     /// Checks that the database can store fences.
     fn check_fences(pool: &AtPool<Self>) -> BoxFuture<'_, Result<(), Error>>;
 
-    /// Asks the database whether the session `backend` is waiting for a lock. Returns `None` if
-    /// there is no answer.
-    fn waits(pool: &AtPool<Self>, backend: i64) -> BoxFuture<'_, Option<bool>>;
+    /// Asks the database which sessions are waiting for a lock. Returns `None` if there is no
+    /// answer.
+    fn waiting_sessions(pool: &AtPool<Self>) -> BoxFuture<'_, Option<HashSet<i64>>>;
 
     /// The connection cache for this kind of transaction, or `None` for the application's default
     /// cache.

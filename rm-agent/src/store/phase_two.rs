@@ -5,9 +5,13 @@ pub(crate) mod finish;
 pub(super) mod joined;
 pub(crate) mod ledger;
 pub(super) mod report;
+pub(super) mod row_waits;
 
 use super::phase_two::finish::{BranchKey, PhaseTwoError, UNDOABLE, UndoPolicy};
-use crate::at::codec::UndoRecord;
+use crate::at::{
+    codec::{UndoRecord, UndoRow},
+    image::RowImage,
+};
 
 /// The work that remains for a rollback order, once it has locked the branch's row in `undo_log`.
 pub(super) enum Verdict {
@@ -45,4 +49,10 @@ pub(super) fn judge(
             .map_err(|error| PhaseTwoError::stuck(error.to_string())),
         _ => Ok(Verdict::Nothing),
     }
+}
+
+/// An image of each row, for finding it by its key.
+pub(super) fn images_of(rows: &[UndoRow]) -> Result<Vec<&RowImage>, PhaseTwoError> {
+    let images: Option<_> = rows.iter().map(UndoRow::any_image).collect();
+    images.ok_or_else(|| PhaseTwoError::stuck("the undo record has an empty row"))
 }

@@ -12,21 +12,18 @@ pub(super) mod single;
 mod single_statement;
 pub(super) mod start_check;
 
-use std::{fmt, sync::Arc, time::Duration};
+use std::{collections::HashSet, fmt, sync::Arc, time::Duration};
 
 use accede_connect::{Login, Probe, Server};
-use accede_link::context::{TransactionContext, sync_scope};
+use accede_link::context::{TransactionContext, current_xid};
 use accede_proto::Xid;
-use futures_util::{StreamExt as _, future::BoxFuture, stream};
-use sqlx::{Pool, SqlSafeStr};
-use tokio::{
-    sync::{Notify, Semaphore},
-    time::sleep,
-};
+use futures_util::future::BoxFuture;
+use sqlx::{Pool, SqlSafeStr, pool::PoolConnection};
+use tokio::{sync::Notify, time::sleep};
 
 use super::{
     PoolSettings,
-    dialect::{Dialect, Steps},
+    dialect::Dialect,
     pool::{
         builder::{AtPoolBuilder, Connections, Rotation},
         cache::ConnectionCache,
@@ -38,8 +35,7 @@ use super::{
         AtConnection, AtPoolConnection, AtTransaction,
         modes::Modes,
         retry,
-        statement::Statement,
-        watch::{Watch, Watched},
+        watch::{Waiters, Watch, Watched},
     },
     xa::Ending,
 };
@@ -66,8 +62,7 @@ struct Inner<DB: Dialect> {
     registrar: Arc<dyn Registrar>,
     lock_wait: Duration,
     pool_settings: PoolSettings,
-    /// Limits concurrent queries about whether a statement is waiting for a lock.
-    questions: Semaphore,
+    waiters: Waiters,
     /// Wakes the relay when this process writes a message, so that it need not wait for its next
     /// poll.
     written: Notify,
@@ -131,7 +126,7 @@ impl<DB: Dialect> AtPool<DB> {
             registrar,
             lock_wait,
             pool_settings,
-            questions: Semaphore::new(1),
+            waiters: Waiters::default(),
             written: Notify::new(),
             reads: Reads::default(),
             retirement,
@@ -166,12 +161,6 @@ impl<DB: Dialect> AtPool<DB> {
     /// The agent must acquire connections from this pool inside `suspend`.
     pub(crate) fn sqlx_pool(&self) -> &Pool<DB> {
         self.inner.connection_cache.pool()
-    }
-
-    /// Runs a statement that needs no local transaction.
-    pub(super) fn fetch_direct(&self, statement: Statement<DB>) -> Steps<'_, DB> {
-        let mut steps = DB::fetch_on_pool(self.sqlx_pool(), statement);
-        stream::poll_fn(move |cx| sync_scope(None, || steps.poll_next_unpin(cx))).boxed()
     }
 
     /// The small pool on which saga steps run.
@@ -347,7 +336,8 @@ impl<DB: Dialect> AtPool<DB> {
         &self,
         kind: Kind,
     ) -> Result<PooledConnection<DB>, sqlx::Error> {
-        let xid = kind.xid();
+        // A plain local transaction can also hold up the global one in which it runs.
+        let xid = kind.xid().or_else(current_xid);
         let connection_cache =
             DB::connection_cache(self, kind).unwrap_or(&self.inner.connection_cache);
         let acquire_connection = async {
@@ -359,6 +349,13 @@ impl<DB: Dialect> AtPool<DB> {
                 .await
         };
         Ok(Watch::new(self, xid, None).over(acquire_connection).await?)
+    }
+
+    /// Acquires a connection for a call that needs no local transaction.
+    pub(super) async fn acquire_direct(&self) -> Result<PoolConnection<DB>, sqlx::Error> {
+        let xid = current_xid();
+        let acquire = self.inner.connection_cache.acquire_uncached(xid);
+        Watch::new(self, xid, None).over(acquire).await
     }
 
     /// Acquires one of the application's connections, for work that ends by writing a row to
@@ -484,11 +481,11 @@ impl<DB: Dialect> Watched for AtPool<DB> {
         &self.inner.resource
     }
 
-    fn questions(&self) -> &Semaphore {
-        &self.inner.questions
+    fn waiters(&self) -> &Waiters {
+        &self.inner.waiters
     }
 
-    fn waits(&self, backend: i64) -> BoxFuture<'_, Option<bool>> {
-        DB::waits(self, backend)
+    fn waiting_sessions(&self) -> BoxFuture<'_, Option<HashSet<i64>>> {
+        DB::waiting_sessions(self)
     }
 }

@@ -103,6 +103,10 @@ impl<DB: Dialect> Retryable for AtTransaction<DB> {
         self.0.retryable
     }
 
+    fn holder(&self) -> Option<Xid> {
+        self.0.holder
+    }
+
     async fn commit(self) -> Result<(), sqlx::Error> {
         self.commit().await
     }
@@ -121,6 +125,8 @@ pub struct AtConnection<DB: Dialect> {
     pub(super) savepoints: Savepoints,
     /// Whether the last failure was transient.
     pub(super) retryable: bool,
+    /// The transaction whose row lock caused the last failure.
+    holder: Option<Xid>,
     /// Whether to wake the relay after the commit.
     pub(super) has_published: bool,
     /// Statements that write messages and have not been sent yet.
@@ -164,6 +170,7 @@ impl<DB: Dialect> AtConnection<DB> {
             branch,
             savepoints: Savepoints::new(DB::SAVEPOINTS_REPLACE),
             retryable: false,
+            holder: None,
             has_published: false,
             deferred: String::new(),
             kind,
@@ -465,6 +472,7 @@ impl<DB: Dialect> AtConnection<DB> {
         if let Some(branch) = &self.branch {
             branch.note_failure(&self.pool, &error);
         }
+        self.holder = retry::holder_in(&error);
         fail_with::<DB>(&mut self.state, &mut self.retryable, error)
     }
 }

@@ -34,7 +34,7 @@ impl AtConnection {
         }
         // The lock timeout is in whole seconds. Use at least one, because zero would not wait at
         // all.
-        let seconds = branch.remaining().as_secs().max(1);
+        let seconds = branch.lock_wait().as_secs().max(1);
         if let Some(extent) = self.pooled.session().lent {
             return self.begin_lent(extent, seconds).await;
         }

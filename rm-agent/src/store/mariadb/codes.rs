@@ -47,7 +47,6 @@ pub(super) const TOO_BIG_SELECT: u16 = 1104;
 pub(super) const TOO_MANY_USER_CONNECTIONS: u16 = 1203;
 pub(super) const TRUNCATED_WRONG_VALUE_FOR_FIELD: u16 = 1366;
 pub(super) const UNKNOWN_COM: u16 = 1047;
-pub(super) const UNKNOWN_SYSTEM_VARIABLE: u16 = 1193;
 pub(super) const USER_LIMIT_REACHED: u16 = 1226;
 pub(super) const WARN_I_S_SKIPPED_TABLE: u16 = 1684;
 pub(super) const WRONG_VALUE_COUNT_ON_ROW: u16 = 1136;

@@ -1,11 +1,14 @@
 //! The implementation of `Dialect` for MariaDB and MySQL.
 
-use std::sync::{Arc, atomic::Ordering};
+use std::{
+    collections::HashSet,
+    sync::{Arc, atomic::Ordering},
+};
 
 use accede_connect::Login;
 use accede_proto::Xid;
 use futures_util::future::BoxFuture;
-use sqlx::{MySql, Row as _};
+use sqlx::MySql;
 
 use super::{
     AtConnection, AtPool, Branch, Statement, begin, branch, builder,
@@ -73,27 +76,8 @@ impl Dialect for MySql {
     }
 
     /// Whether the session waits for a lock. The query needs the PROCESS privilege.
-    fn waits(pool: &AtPool, backend: i64) -> BoxFuture<'_, Option<bool>> {
-        let query = format!(
-            "SELECT CAST(COUNT(*) AS SIGNED) FROM information_schema.INNODB_TRX
-             WHERE trx_mysql_thread_id = {backend} AND trx_state = 'LOCK WAIT'"
-        );
-        Box::pin(async move {
-            let fetch = |message: String| {
-                sqlx::raw_sql(sqlx::AssertSqlSafe(message)).fetch_one(pool.phase_two())
-            };
-            // The query concerns only this node, so it need not wait for Galera replication.
-            let without_sync = format!("/*M!SET STATEMENT wsrep_sync_wait = 0 FOR*/ {query}");
-            let row = match fetch(without_sync).await {
-                // The server was built without Galera support.
-                Err(error) if error_number(&error) == Some(codes::UNKNOWN_SYSTEM_VARIABLE) => {
-                    fetch(query).await
-                }
-                row => row,
-            };
-            let waiting: i64 = row.ok()?.try_get(0).ok()?;
-            Some(waiting > 0)
-        })
+    fn waiting_sessions(pool: &AtPool) -> BoxFuture<'_, Option<HashSet<i64>>> {
+        Box::pin(super::waiting::sessions(pool))
     }
 
     /// Closes the oldest connection that holds a prepared branch, so that other work can connect.

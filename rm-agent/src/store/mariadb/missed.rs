@@ -26,6 +26,7 @@ use crate::{
         statement::Wait,
         table::Table,
     },
+    clock,
     store::{
         dialect::Failed,
         transaction::missed::{self, ConstraintFailure, NamedRows},
@@ -56,7 +57,14 @@ impl AtConnection {
     ) -> Result<Vec<Step>, Failed> {
         let done = match plan {
             Plan::Read => statement.run(self.pooled.get(), true, |_| Ok(())).await,
-            Plan::Locking(plan) => self.run_locking(&statement, plan).await,
+            Plan::Locking(plan) => loop {
+                let began = clock::now();
+                let done = self.run_locking(&statement, plan).await;
+                let (table, error) = (&plan.tables[0].name, done.as_ref().err());
+                if !self.stays_in_queue(table, began, error).await {
+                    break done;
+                }
+            },
             Plan::Write(plan) => return self.write_without_cascades(statement, plan).await,
             Plan::WriteReferenced(plan, cascade) => {
                 return self.write_referenced(statement, plan, cascade).await;
@@ -74,12 +82,18 @@ impl AtConnection {
         statement: Statement,
         plan: &WritePlan,
     ) -> Result<Vec<Step>, Failed> {
-        let mut progress = Progress::default();
-        let done = self.run_write(&statement, plan, &mut progress).await;
-        done.map_err(|error| Failed {
-            alone: !progress.wrote && is_statement_level_error(&error),
-            error,
-        })
+        loop {
+            let (mut progress, began) = (Progress::default(), clock::now());
+            let done = self.run_write(&statement, plan, &mut progress).await;
+            let (table, error) = (&plan.table().name, done.as_ref().err());
+            let has_failed_halfway = progress.wrote && error.is_some();
+            if has_failed_halfway || !self.stays_in_queue(table, began, error).await {
+                return done.map_err(|error| Failed {
+                    alone: !progress.wrote && is_statement_level_error(&error),
+                    error,
+                });
+            }
+        }
     }
 
     /// Runs a SELECT … FOR UPDATE.

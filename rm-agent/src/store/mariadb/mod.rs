@@ -23,6 +23,7 @@ pub(crate) mod phase_two;
 mod plan;
 mod pool;
 mod privileges;
+mod queues;
 mod quotes;
 mod record;
 mod resync;
@@ -36,6 +37,7 @@ mod start_check;
 mod triggers;
 mod undone;
 mod view;
+mod waiting;
 mod xa;
 
 use sqlx::MySql;

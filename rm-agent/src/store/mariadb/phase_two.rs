@@ -15,14 +15,17 @@ mod table;
 mod write;
 mod xa;
 
+use std::time::Duration;
+
 use accede_connect::is_refused_login;
 use futures_util::{TryStreamExt as _, future::BoxFuture};
 use sqlx::{Executor as _, MySql, Row as _, mysql::MySqlRow};
 
-use self::table::OnLocked;
 use super::{
-    AtPool, codes, connection::PooledConnection, error_number, own_tables::enter, session::send,
+    AtPool, builder::lock_waits, codes, connection::PooledConnection, error_number,
+    own_tables::enter, session::send,
 };
+use crate::limits;
 use crate::store::{
     phase_two::{
         Verdict,
@@ -30,6 +33,7 @@ use crate::store::{
             BranchKey, LATE_COMMIT_MARKER, PhaseTwo, PhaseTwoError, UNDONE, UndoPolicy, XaPhaseTwo,
         },
         judge,
+        row_waits::RowWaits,
     },
     tables::own_tables::OwnTables as _,
 };
@@ -44,9 +48,9 @@ pub(super) fn failure(error: &sqlx::Error) -> PhaseTwoError {
         number if is_outage(number) || is_refused_login(error) => {
             PhaseTwoError::Unavailable { reason }
         }
-        codes::LOCK_WAIT_TIMEOUT | codes::LOCK_DEADLOCK => PhaseTwoError::Failed {
-            reason: "a local transaction holds locks on the rows; the agent will retry".to_owned(),
-        },
+        codes::LOCK_WAIT_TIMEOUT | codes::LOCK_NOWAIT | codes::LOCK_DEADLOCK => {
+            PhaseTwoError::locked()
+        }
         // Errors about privileges, tables, columns, values or constraints need an operator.
         codes::BAD_NULL
         | codes::BAD_FIELD
@@ -164,22 +168,44 @@ pub(crate) async fn roll_back(
     was_done: bool,
     policy: UndoPolicy,
 ) -> Result<(), PhaseTwoError> {
-    let mut pooled = phase_two_connection(pool).await?;
-    let result = match roll_back_inside(pool, &mut pooled, key, was_done, policy).await {
-        Ok(end) => match send(pooled.get(), end).await {
-            Ok(_) => Ok(()),
-            Err(error) => Err(failure(&error)),
-        },
-        Err(error) => Err(error),
-    };
-    pool.undos().expire_count();
-    if result.is_ok() {
-        pooled.clean();
-    } else {
-        // Close the connection, because resetting it would lose this library's phase-two settings.
-        pooled.close().await;
+    let mut waits = RowWaits::new();
+    loop {
+        let mut pooled = phase_two_connection(pool).await?;
+        let undone = roll_back_inside(pool, &mut pooled, key, was_done, policy, &mut waits).await;
+        match end_undo(pool, pooled, undone).await {
+            Err(error) if waits.try_again(&error).await => {}
+            result => return result,
+        }
     }
-    result
+}
+
+/// The statement that sets how long an undo waits for a row lock.
+fn set_lock_timeout(timeout: Duration) -> String {
+    let settings = lock_waits(timeout, limits::PHASE_TWO_STATEMENT_TIMEOUT);
+    format!("SET SESSION {settings}")
+}
+
+/// Restores the usual lock timeout. Then sends the SQL that ends the undo, or rolls back after an
+/// error.
+async fn end_undo(
+    pool: &AtPool,
+    mut pooled: PooledConnection,
+    end: Result<String, PhaseTwoError>,
+) -> Result<(), PhaseTwoError> {
+    if let Err(error @ PhaseTwoError::Unavailable { .. }) = end {
+        pooled.close().await;
+        return Err(error);
+    }
+    let usual = set_lock_timeout(limits::PHASE_TWO_LOCK_TIMEOUT);
+    let sql = format!("{usual}; {}", end.as_deref().unwrap_or("ROLLBACK"));
+    let ended = send(pooled.get(), sql).await;
+    pool.undos().expire_count();
+    match &ended {
+        Ok(_) => pooled.clean(),
+        // Close the connection, because resetting it would lose this library's phase-two settings.
+        Err(_) => pooled.close().await,
+    }
+    end.and(ended.map(drop).map_err(|error| failure(&error)))
 }
 
 /// Runs a branch's undo except for the final SQL that commits it, which it returns for the caller
@@ -190,6 +216,7 @@ async fn roll_back_inside(
     key: BranchKey,
     was_done: bool,
     policy: UndoPolicy,
+    waits: &mut RowWaits,
 ) -> Result<String, PhaseTwoError> {
     // Insert a marker into `undo_log` that makes a late commit of the branch fail. The insert waits
     // for a branch that is committing right now, whose undo row holds the key until its transaction
@@ -203,7 +230,13 @@ async fn roll_back_inside(
         u128::from_be_bytes(token),
     );
     let enter = enter(&insert, "undo_log", key, "rollback_info, log_status");
-    let begin = format!("START TRANSACTION; {enter}");
+    let mut begin = format!("START TRANSACTION; {enter}");
+    if !waits.awaits_row() {
+        begin = format!(
+            "{begin}; {}",
+            set_lock_timeout(waits.timeout_while_holding())
+        );
+    }
     let row = open(pooled, begin)
         .await?
         .ok_or_else(|| failure(&sqlx::Error::RowNotFound))?;
@@ -216,7 +249,8 @@ async fn roll_back_inside(
         Verdict::KeepRows => {}
         Verdict::Undo(record) => {
             let forced = policy == UndoPolicy::Forced;
-            rows::undo(pooled.get(), pool.planner(), record, forced, OnLocked::Wait).await?;
+            rows::lock_first_rows(pooled.get(), &record, waits).await?;
+            rows::undo(pooled.get(), pool.planner(), record, forced, waits).await?;
         }
     }
     mark_undone(pool, pooled, &[key]).await

@@ -9,6 +9,7 @@ use super::{
     definitions::Definitions,
     ordinary::records::OpenRecords,
     plan::{Plan, Planner},
+    queues::Turns,
     quotes,
     undone::Undos,
     xa::{NonTransactional, Parked},
@@ -28,6 +29,7 @@ pub(in crate::store) struct MariaDbPoolState {
     parked: Parked,
     undos: Undos,
     open_records: OpenRecords,
+    turns: Turns,
     definitions: Definitions,
     pub(super) has_checked_privileges: AtomicBool,
 }
@@ -50,6 +52,7 @@ impl MariaDbPoolState {
             definitions,
             has_checked_privileges: AtomicBool::new(false),
             open_records: OpenRecords::default(),
+            turns: Turns::default(),
         }
     }
 }
@@ -87,6 +90,10 @@ impl AtPool {
 
     pub(super) fn open_records(&self) -> &OpenRecords {
         &self.own().open_records
+    }
+
+    pub(super) fn turns(&self) -> &Turns {
+        &self.own().turns
     }
 
     pub(super) async fn run_direct(

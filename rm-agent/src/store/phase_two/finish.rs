@@ -95,6 +95,17 @@ impl PhaseTwoError {
         }
     }
 
+    /// The attempt has not got a lock in time.
+    pub(crate) fn locked() -> Self {
+        Self::Failed {
+            reason: "a local transaction holds locks on the rows; the agent will retry".to_owned(),
+        }
+    }
+
+    pub(crate) fn is_locked(&self) -> bool {
+        *self == Self::locked()
+    }
+
     /// Classifies an error of the driver, or of a database whose kind is unknown.
     pub(crate) fn of_driver(error: &sqlx::Error) -> Self {
         let reason = error.to_string();

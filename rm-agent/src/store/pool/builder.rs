@@ -177,7 +177,8 @@ impl<DB: Dialect> AtPoolBuilder<DB> {
         self
     }
 
-    /// Sets how long a branch waits for locks, both in the database and at the coordinator.
+    /// Sets how long a branch waits for a lock, in the database or at the coordinator. The time
+    /// starts again while the database's queue moves.
     pub fn lock_wait(mut self, timeout: Duration) -> Self {
         self.lock_wait = timeout;
         self

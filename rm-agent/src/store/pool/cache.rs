@@ -128,9 +128,7 @@ impl<DB: Poolable> ConnectionCache<DB> {
         let began = clock::now();
         if has_branch(xid) {
             let pooled = self.acquire_connection().await?;
-            if clock::now().saturating_duration_since(began) >= limits::BLOCKED_AFTER {
-                self.admission.reserve_permit();
-            }
+            self.reserve_after_wait(began);
             return Ok(pooled);
         }
         let (permit, pooled) = match self.admission.take_free() {
@@ -148,6 +146,29 @@ impl<DB: Poolable> ConnectionCache<DB> {
             }
         };
         Ok(pooled.with_permit(permit))
+    }
+
+    /// Acquires a connection from the pool itself, for a call that needs no local transaction.
+    ///
+    /// # Errors
+    /// Those of [`Pool::acquire`].
+    pub(in crate::store) async fn acquire_uncached(
+        &self,
+        xid: Option<Xid>,
+    ) -> Result<PoolConnection<DB>, sqlx::Error> {
+        let began = clock::now();
+        let connection = suspend(self.pool.acquire()).await?;
+        if has_branch(xid) {
+            self.reserve_after_wait(began);
+        }
+        Ok(connection)
+    }
+
+    /// If a transaction that has a branch had to wait, keeps a connection free for the next one.
+    fn reserve_after_wait(&self, began: Instant) {
+        if clock::now().saturating_duration_since(began) >= limits::BLOCKED_AFTER {
+            self.admission.reserve_permit();
+        }
     }
 
     /// Whether a transaction is waiting for a connection from the pool.

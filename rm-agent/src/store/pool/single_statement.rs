@@ -35,6 +35,18 @@ impl<DB: Dialect> AtPool<DB> {
         Ok(stream::iter(steps.into_iter().map(Ok)).boxed())
     }
 
+    /// Runs a statement that needs no local transaction.
+    pub(in crate::store) fn fetch_direct(&self, statement: Statement<DB>) -> Steps<'_, DB> {
+        Box::pin(sqlx_core::try_stream! {
+            let mut connection = self.acquire_direct().await?;
+            let mut steps = DB::fetch_many(&mut connection, statement);
+            while let Some(step) = steps.try_next().await? {
+                r#yield!(step);
+            }
+            Ok(())
+        })
+    }
+
     /// Runs the statement in its own transaction, and retries after transient refusals.
     async fn run_with_retries(
         &self,

@@ -57,8 +57,8 @@ impl AtConnection {
     /// message also queries the backend process id, which is needed to check whether the branch is
     /// blocked, and whether the INSERT for undo records is prepared.
     pub(super) async fn begin_as_branch(&mut self) -> Result<(), sqlx::Error> {
-        let remaining = self.own_branch().remaining();
-        let lock_timeout = remaining.max(limits::MIN_LOCK_TIMEOUT).as_millis();
+        let lock_wait = self.own_branch().lock_wait();
+        let lock_timeout = lock_wait.max(limits::MIN_LOCK_TIMEOUT).as_millis();
         // Behind a transaction pooler, the session may differ from that of the last transaction.
         if !self.pool.sessions_stay() {
             *self.pooled.session() = Session::default();

@@ -1,11 +1,11 @@
 //! Implements the agent's `Dialect` trait for PostgreSQL.
 
-use std::sync::Arc;
+use std::{collections::HashSet, sync::Arc};
 
 use accede_connect::Login;
 use accede_proto::Xid;
 use futures_util::future::BoxFuture;
-use sqlx::{AssertSqlSafe, Postgres, Row as _};
+use sqlx::{Postgres, Row as _};
 
 use super::{
     AtConnection, AtPool, Branch, Statement, begin, branch, builder, codes,
@@ -52,11 +52,11 @@ impl Dialect for Postgres {
         Box::pin(super::start_check::check_fences(pool.phase_two()))
     }
 
-    fn waits(pool: &AtPool, backend: i64) -> BoxFuture<'_, Option<bool>> {
+    fn waiting_sessions(pool: &AtPool) -> BoxFuture<'_, Option<HashSet<i64>>> {
         Box::pin(async move {
-            let query = format!("SELECT cardinality(pg_blocking_pids({backend})) > 0");
-            let answer = sqlx::raw_sql(AssertSqlSafe(query)).fetch_one(pool.phase_two());
-            answer.await.ok()?.try_get(0).ok()
+            let query = "SELECT pid::int8 FROM pg_catalog.pg_locks WHERE NOT granted";
+            let rows = sqlx::raw_sql(query).fetch_all(pool.phase_two()).await;
+            rows.ok()?.iter().map(|row| row.try_get(0).ok()).collect()
         })
     }
 

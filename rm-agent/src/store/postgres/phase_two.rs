@@ -40,6 +40,7 @@ use crate::{
         Verdict,
         finish::{LATE_COMMIT_MARKER, PhaseTwo, UNDONE, XaPhaseTwo},
         judge,
+        row_waits::RowWaits,
     },
 };
 
@@ -85,9 +86,7 @@ pub(super) fn failure(error: &sqlx::Error) -> PhaseTwoError {
         _ if reason.contains(ALTERED_MEANWHILE) => PhaseTwoError::Failed {
             reason: format!("{ALTERED_MEANWHILE}; the agent will retry"),
         },
-        codes::LOCK_NOT_AVAILABLE => PhaseTwoError::Failed {
-            reason: "a local transaction holds locks on the rows; the agent will retry".to_owned(),
-        },
+        codes::LOCK_NOT_AVAILABLE | codes::DEADLOCK_DETECTED => PhaseTwoError::locked(),
         code if constraint || is_rejected_value(error) || code.starts_with("42") => {
             PhaseTwoError::stuck(format!(
                 "the database rejected the undo: {reason}; fix the cause and repair with \
@@ -158,9 +157,25 @@ pub(crate) async fn roll_back(
     was_done: bool,
     policy: UndoPolicy,
 ) -> Result<(), PhaseTwoError> {
+    let mut waits = RowWaits::new();
+    loop {
+        match try_strategies(pool, key, was_done, policy, &mut waits).await {
+            Err(error) if waits.try_again(&error).await => {}
+            result => return result,
+        }
+    }
+}
+
+async fn try_strategies(
+    pool: &AtPool,
+    key: BranchKey,
+    was_done: bool,
+    policy: UndoPolicy,
+    waits: &mut RowWaits,
+) -> Result<(), PhaseTwoError> {
     let mut obstacle = None;
     for strategy in UndoStrategy::ALL {
-        match roll_back_once(pool, key, was_done, policy, strategy).await {
+        match roll_back_once(pool, key, was_done, policy, strategy, waits).await {
             // Prefer the error of the replay strategy: it retraces the branch's own steps, so only
             // another writer's change can make it violate a constraint.
             Err(Failure::Obstructed(why)) if strategy == UndoStrategy::Replay => {
@@ -205,9 +220,14 @@ async fn roll_back_once(
     was_done: bool,
     policy: UndoPolicy,
     strategy: UndoStrategy,
+    waits: &mut RowWaits,
 ) -> Result<(), Failure> {
-    let mut pooled = begin(pool, "").await?;
-    match roll_back_inside(&mut pooled, key, was_done, policy, strategy).await {
+    let settings = match waits.awaits_row() {
+        true => String::new(),
+        false => format!("; {}", lock::shorten_timeout(waits)),
+    };
+    let mut pooled = begin(pool, &settings).await?;
+    match roll_back_inside(&mut pooled, key, was_done, policy, strategy, waits).await {
         Ok(end) => {
             let end = sqlx::raw_sql(sqlx::AssertSqlSafe(end));
             end.execute(pooled.get()).await?;
@@ -234,6 +254,7 @@ async fn roll_back_inside(
     was_done: bool,
     policy: UndoPolicy,
     strategy: UndoStrategy,
+    waits: &mut RowWaits,
 ) -> Result<String, Failure> {
     // Insert a marker row in place of the undo record, unless the record exists. The INSERT waits
     // for a branch that is committing right now, because both rows have the same key. If the marker
@@ -280,7 +301,8 @@ async fn roll_back_inside(
                 without_triggers: record.without_triggers,
                 written_by,
             };
-            rows::undo(pooled.get(), (key, record), undoing, strategy).await?;
+            lock::lock_first_rows(pooled.get(), &record, undoing, waits).await?;
+            rows::undo(pooled.get(), (key, record), undoing, strategy, waits).await?;
         }
     }
     Ok(format!(

@@ -91,12 +91,12 @@ impl AtConnection {
         query.fetch_one(self.pooled.get()).await
     }
 
-    /// Caps `lock_timeout` at the branch's remaining time. A statement that waited longer, or
+    /// Caps `lock_timeout` at the branch's limit. A statement that waited longer, or
     /// forever, would block other transactions for no visible reason.
     async fn limit_lock_timeout(&mut self) -> Result<(), sqlx::Error> {
         let most = self
             .own_branch()
-            .remaining()
+            .lock_wait()
             .max(limits::MIN_LOCK_TIMEOUT)
             .as_millis();
         let limit = format!(

@@ -12,6 +12,7 @@ use tokio::time::sleep;
 use super::{Branch, undone};
 use crate::{
     at::{lock_key, postgres::skim::Words},
+    clock,
     error::Error,
     limits,
     registrar::{RefusalCode, Refused},
@@ -78,13 +79,18 @@ pub(super) async fn wait<F: Future<Output = Result<Vec<i64>, Error>>>(
 ) -> Result<(), Error> {
     let mut awaited = run(query(&tables.map_or_else(|| "true".to_owned(), has_any))).await?;
     awaited.retain(|xid| Xid::from_u64(xid.cast_unsigned()) != branch.xid);
+    let mut until = clock::now() + branch.wait_limit();
     while let Some(first) = awaited.first() {
-        if branch.wait_limit().is_zero() {
+        if clock::now() >= until {
             return Err(timed_out(first.cast_unsigned(), tables.is_some()));
         }
         sleep(limits::BLOCKED_AGAIN).await;
-        let among = format!("xid = ANY ('{}')", undone::array(awaited.into_iter()));
-        awaited = run(query(&among)).await?;
+        let among = format!("xid = ANY ('{}')", undone::array(awaited.iter().copied()));
+        let left = run(query(&among)).await?;
+        if left.len() < awaited.len() {
+            until = clock::now() + branch.wait_limit();
+        }
+        awaited = left;
     }
     Ok(())
 }

@@ -50,8 +50,7 @@ impl AtConnection {
     /// waits for.
     pub(super) async fn begin_as_branch(&mut self) -> Result<(), sqlx::Error> {
         let branch = self.branch.as_ref().expect("only called for a branch");
-        let remaining = || branch.remaining();
-        let session = session::begin(&mut self.pooled, &self.pool, &remaining).await?;
+        let session = session::begin(&mut self.pooled, &self.pool, branch.lock_wait()).await?;
         let at = clock::now();
         let catalog = self
             .pool

@@ -1,6 +1,6 @@
 //! Implements the agent's `Dialect` trait for SQLite.
 
-use std::{str::FromStr as _, sync::Arc};
+use std::{collections::HashSet, str::FromStr as _, sync::Arc};
 
 use accede_connect::Login;
 use futures_util::future::BoxFuture;
@@ -63,7 +63,7 @@ impl Dialect for Sqlite {
 
     /// Never reports a branch as blocked: on SQLite it waits only for the write lock at its start,
     /// so there is nothing to query.
-    fn waits(_: &AtPool, _: i64) -> BoxFuture<'_, Option<bool>> {
+    fn waiting_sessions(_: &AtPool) -> BoxFuture<'_, Option<HashSet<i64>>> {
         Box::pin(std::future::ready(None))
     }
 

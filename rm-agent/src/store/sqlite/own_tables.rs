@@ -134,13 +134,10 @@ impl OwnTables for Sqlite {
         _: &'c SqlitePool,
         lock_wait: Duration,
     ) -> BoxFuture<'c, Result<Begun<Self>, Error>> {
-        let started = clock::now();
-        let remaining =
-            move || lock_wait.saturating_sub(clock::now().saturating_duration_since(started));
         Box::pin(async move {
             let begin = async {
-                let write_permit = pool.write_queue().acquire_for_branch(remaining()).await;
-                session::lock(pooled, write_permit, &remaining).await?;
+                let write_permit = pool.write_queue().acquire_for_branch(lock_wait).await;
+                session::lock(pooled, write_permit, lock_wait).await?;
                 sqlx::query_scalar(AssertSqlSafe(format!("SELECT {NOW}")))
                     .fetch_one(pooled.get())
                     .await

@@ -10,14 +10,12 @@ mod renamed;
 mod report;
 mod rows;
 
-use std::time::Duration;
-
 use futures_util::future::BoxFuture;
 use sqlx::{Row as _, Sqlite, sqlite::SqliteRow};
 
 use super::{AtPool, CONSTRAINT, connection::PooledConnection, error_number, session};
 use crate::{
-    clock, limits,
+    limits,
     store::{
         phase_two::{
             Verdict,
@@ -66,14 +64,9 @@ pub(super) async fn begin(pool: &AtPool) -> Result<PooledConnection, PhaseTwoErr
         .await
         .map_err(|error| failure(&error))?;
     let mut pooled = PooledConnection::new(connection);
-    let started = clock::now();
-    let remaining = move || {
-        let waited = clock::now().saturating_duration_since(started);
-        limits::PHASE_TWO_LOCK_TIMEOUT.saturating_sub(waited)
-    };
-    let remaining: &(dyn Fn() -> Duration + Sync) = &remaining;
-    let write_permit = pool.write_queue().acquire_for_phase_two(remaining()).await;
-    session::lock(&mut pooled, write_permit, remaining)
+    let max_wait = limits::PHASE_TWO_LOCK_TIMEOUT;
+    let write_permit = pool.write_queue().acquire_for_phase_two(max_wait).await;
+    session::lock(&mut pooled, write_permit, max_wait)
         .await
         .map_err(|error| failure(&error))?;
     Ok(pooled)

@@ -11,6 +11,7 @@ use super::{
     is_busy,
     write_queue::WritePermit,
 };
+use crate::clock;
 
 /// The session details that the database returned when the branch began.
 #[derive(Clone, Debug)]
@@ -41,13 +42,13 @@ pub(super) fn is_locked(error: &sqlx::Error) -> bool {
     timed_out_in_queue || is_busy(error)
 }
 
-/// Takes the database's write lock, which other pools or processes may hold. Waits until
-/// `remaining` returns zero.
+/// Takes the database's write lock, which other pools or processes may hold.
 pub(super) async fn lock(
     pooled: &mut PooledConnection,
     write_permit: Option<WritePermit>,
-    remaining: &(dyn Fn() -> Duration + Sync),
+    max_wait: Duration,
 ) -> Result<(), sqlx::Error> {
+    let began = clock::now();
     let Some(write_permit) = write_permit else {
         let error = io::Error::new(io::ErrorKind::TimedOut, NotMyTurn);
         return Err(sqlx::Error::Io(error));
@@ -58,7 +59,7 @@ pub(super) async fn lock(
         // Each attempt waits briefly inside SQLite, for its busy timeout.
         match sqlx::raw_sql("BEGIN IMMEDIATE").execute(pooled.get()).await {
             Err(error) if is_busy(&error) => {
-                if remaining().is_zero() {
+                if clock::now().saturating_duration_since(began) >= max_wait {
                     pooled.clean();
                     return Err(error);
                 }
@@ -72,11 +73,11 @@ pub(super) async fn lock(
 pub(super) async fn begin(
     pooled: &mut PooledConnection,
     pool: &AtPool,
-    remaining: &(dyn Fn() -> Duration + Sync),
+    max_wait: Duration,
 ) -> Result<Session, sqlx::Error> {
     loop {
-        let write_permit = pool.write_queue().acquire_for_branch(remaining()).await;
-        lock(pooled, write_permit, remaining).await?;
+        let write_permit = pool.write_queue().acquire_for_branch(max_wait).await;
+        lock(pooled, write_permit, max_wait).await?;
         let capture = Capture::read(pooled.get()).await?;
         if capture.log_root.is_some() {
             let clear = format!("DELETE FROM temp.{LOG}");

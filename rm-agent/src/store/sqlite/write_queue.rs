@@ -4,7 +4,13 @@
 //! can starve. This queue is first come, first served. Phase-two work waits behind at most one
 //! branch, because other branches may be waiting for it.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
+    time::Duration,
+};
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
@@ -16,6 +22,8 @@ pub(super) struct WriteQueue {
     branch: Arc<Semaphore>,
     /// Held by the connection that writes.
     writer: Arc<Semaphore>,
+    /// How many branches have had their turn.
+    turns: Arc<AtomicU64>,
 }
 
 /// The right to write, until it is dropped.
@@ -26,16 +34,25 @@ impl WriteQueue {
         Self {
             branch: Arc::new(Semaphore::new(1)),
             writer: Arc::new(Semaphore::new(1)),
+            turns: Arc::default(),
         }
     }
 
-    /// Acquires the permit for a branch; `None` on a timeout.
+    /// Acquires the permit for a branch; `None` if the queue has not moved for `max_wait`.
     pub(super) async fn acquire_for_branch(&self, max_wait: Duration) -> Option<WritePermit> {
-        let both = async {
+        let mut both = std::pin::pin!(async {
             let _next = self.branch.acquire().await.ok()?;
-            Arc::clone(&self.writer).acquire_owned().await.ok()
-        };
-        tokio::time::timeout(max_wait, both).await.ok().flatten()
+            let write_permit = Arc::clone(&self.writer).acquire_owned().await.ok();
+            self.turns.fetch_add(1, Relaxed);
+            write_permit
+        });
+        loop {
+            let turns = self.turns.load(Relaxed);
+            match tokio::time::timeout(max_wait, &mut both).await {
+                Err(_) if self.turns.load(Relaxed) != turns => {}
+                acquired => return acquired.ok().flatten(),
+            }
+        }
     }
 
     /// Acquires the permit for phase-two work; `None` on a timeout.

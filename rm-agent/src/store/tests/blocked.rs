@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
+use sqlx::{Executor as _, SqlSafeStr as _};
 use tokio::time::timeout;
 
 use super::{
@@ -132,6 +133,31 @@ pub(super) async fn branch_waiting_for_a_connection_is_reported_as_blocked<DB: S
     let (result, ()) = tokio::join!(plain, later);
     result.expect("the blocked work completes");
     assert_eq!(f.registrar.take_all_events(), []);
+}
+
+pub(super) async fn every_call_that_waits_for_a_connection_is_reported_as_blocked<DB: Server>() {
+    const READ: &str = "SELECT count FROM stock";
+    let f = fixture::<DB>(|builder| builder.max_connections(1)).await;
+    // A statement whose plan is cached needs no connection before it runs.
+    inside(xid(1), run(&f.pool, READ)).await.expect("reads");
+    let calls = [
+        async { run(&f.pool, READ).await.map(drop) }.boxed_local(),
+        async { f.pool.prepare(READ.into_sql_str()).await.map(drop) }.boxed_local(),
+        async { f.pool.begin_plain().await.map(drop) }.boxed_local(),
+        async { f.pool.acquire().await.map(drop) }.boxed_local(),
+    ];
+    for (id, call) in (2..).map(xid).zip(calls) {
+        let busy = f.pool.plain().acquire().await.expect("the only connection");
+        let told = async {
+            while !f.registrar.take_all_events().contains(&Event::Blocked(id)) {
+                f.registrar.waiting.notified().await;
+            }
+            drop(busy);
+        };
+        let both = async { tokio::join!(inside(id, call), told) };
+        let (result, ()) = timeout(SOON, both).await.expect("reported in time");
+        result.expect("the blocked call completes");
+    }
 }
 
 pub(super) async fn holder_blocked_refusal_is_retried_or_returned_as_retryable<DB: Server>() {

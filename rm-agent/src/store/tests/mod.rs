@@ -23,6 +23,7 @@ mod global_lock;
 pub(super) mod interleaved;
 pub(super) mod large;
 mod leases;
+mod lock_waits;
 mod messages;
 mod narrow;
 mod outbox_rows;
@@ -146,6 +147,10 @@ macro_rules! everywhere {
                 relay_ignores_outbox_rows_whose_id_was_reused,
                 broker_reader_ignores_parked_rows_whose_id_was_reused,
             }
+            lock_waits {
+                work_does_not_use_up_the_wait_limit,
+                queue_that_moves_outlasts_the_wait_limit,
+            }
             relay { relay_sends_in_key_order_and_handles_refusals }
             resumed {
                 savepoint_rolls_back_a_write_canceled_at_any_poll,
@@ -217,6 +222,7 @@ macro_rules! on_servers {
                 slow_statement_is_not_reported_as_blocked,
                 slow_statement_counts_as_blocked_if_the_lock_query_times_out,
                 branch_waiting_for_a_connection_is_reported_as_blocked,
+                every_call_that_waits_for_a_connection_is_reported_as_blocked,
                 holder_blocked_refusal_is_retried_or_returned_as_retryable,
             }
             branch {
@@ -265,6 +271,7 @@ macro_rules! on_servers {
                 xa_message_is_invisible_until_the_branch_commits,
                 relay_and_publishers_do_not_block_each_other,
             }
+            lock_waits { undo_holds_no_row_while_it_waits_for_another }
             relay { relay_keeps_key_order_when_a_message_commits_late }
             resumed {
                 xa_savepoint_rolls_back_a_write_canceled_at_any_poll,

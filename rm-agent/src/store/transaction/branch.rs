@@ -30,7 +30,9 @@ pub(in crate::store) struct Branch<DB: Dialect> {
     /// `None` for a local transaction outside a global one, which only checks row locks.
     pub(in crate::store) xid: Option<Xid>,
     pub(in crate::store) ending: Ending,
-    pub(in crate::store) started: Instant,
+    kind: Kind,
+    started: Instant,
+    /// The pool's lock timeout.
     lock_wait: Duration,
     /// When the response to BEGIN was received.
     pub(in crate::store) begun: Option<Instant>,
@@ -64,8 +66,9 @@ impl<DB: Dialect> Branch<DB> {
         Some(Self {
             xid: kind.xid(),
             ending,
+            kind,
             started: clock::now(),
-            lock_wait: kind.lock_wait_limit(pool.lock_wait()),
+            lock_wait: pool.lock_wait(),
             begun: None,
             backend: None,
             changes,
@@ -76,14 +79,21 @@ impl<DB: Dialect> Branch<DB> {
         })
     }
 
-    /// The remaining part of the branch's lock wait timeout.
-    pub(in crate::store) fn remaining(&self) -> Duration {
-        self.lock_wait
-            .saturating_sub(clock::now().saturating_duration_since(self.started))
+    /// The timeout for a lock wait that begins now. Work and earlier waits do not shorten it, except
+    /// under [`global_lock_within`](crate::global_lock_within).
+    pub(in crate::store) fn lock_wait(&self) -> Duration {
+        let limit = self.kind.lock_wait_limit(self.lock_wait);
+        match self.kind {
+            Kind::Checked(Some(_)) => {
+                limit.saturating_sub(clock::now().saturating_duration_since(self.started))
+            }
+            _ => limit,
+        }
     }
 
+    /// The same for a wait at the coordinator.
     pub(in crate::store) fn wait_limit(&self) -> Duration {
-        self.remaining().saturating_sub(limits::LOCK_WAIT_MARGIN)
+        self.lock_wait().saturating_sub(limits::LOCK_WAIT_MARGIN)
     }
 
     /// After a stale read, or a retryable error whose retry repeats the reads, records that the

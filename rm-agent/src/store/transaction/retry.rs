@@ -2,6 +2,8 @@
 
 use std::time::{Duration, Instant};
 
+use accede_link::context::current_xid;
+use accede_proto::Xid;
 use futures_util::future::BoxFuture;
 
 use crate::{clock, error::Error, limits};
@@ -10,6 +12,10 @@ use crate::{clock, error::Error, limits};
 pub(in crate::store) trait Retryable: Send {
     /// Whether the transaction's last failure was transient.
     fn failed_retryably(&self) -> bool;
+    /// The transaction whose row lock caused that failure, if there is one.
+    fn holder(&self) -> Option<Xid> {
+        None
+    }
     /// Commits the transaction.
     fn commit(self) -> impl Future<Output = Result<(), sqlx::Error>> + Send;
     /// Rolls back the transaction.
@@ -17,7 +23,8 @@ pub(in crate::store) trait Retryable: Send {
 }
 
 /// Runs `work` in a transaction and commits it. Retries after transient failures until it has made
-/// [`limits::LOCAL_ATTEMPTS`] attempts and the lock wait timeout `lock_wait` has passed.
+/// [`limits::LOCAL_ATTEMPTS`] attempts and the lock wait timeout `lock_wait` has passed. In a
+/// global transaction, both start again with each new holder of a row lock.
 ///
 /// # Errors
 /// The last error of `work` or of the commit.
@@ -43,6 +50,7 @@ where
                 Err(error) => return Err(error.into()),
             },
             Err(error) => {
+                retry.note_holder(transaction.holder());
                 let again = retry.has_attempts() && transaction.failed_retryably();
                 // The connection is closed if this fails, which rolls back as well.
                 let _ = transaction.rollback().await;
@@ -55,12 +63,23 @@ where
     }
 }
 
+/// The transaction whose row lock or rollback has caused an error.
+pub(super) fn holder_in(error: &sqlx::Error) -> Option<Xid> {
+    match Error::from_sqlx(error)? {
+        Error::Refused(refused) => refused.holder,
+        Error::StaleRead { undone, .. } => Some(*undone),
+        _ => None,
+    }
+}
+
 /// Counts the attempts of one local transaction.
 #[derive(Debug)]
 pub(in crate::store) struct Retry {
     attempt: u32,
     pause: Duration,
     until: Instant,
+    lock_wait: Duration,
+    holder: Option<Xid>,
 }
 
 impl Retry {
@@ -69,11 +88,29 @@ impl Retry {
             until: clock::now() + lock_wait,
             attempt: 1,
             pause: limits::LOCAL_BACKOFF,
+            lock_wait,
+            holder: None,
+        }
+    }
+
+    /// Starts counting again if the row has passed to another transaction, so that a queue which
+    /// moves uses up no attempts. That needs a global transaction, whose deadline ends the attempts.
+    fn note_holder(&mut self, holder: Option<Xid>) {
+        let Some(holder) = holder.filter(|_| current_xid().is_some()) else {
+            return;
+        };
+        if self
+            .holder
+            .replace(holder)
+            .is_some_and(|last| last != holder)
+        {
+            (self.attempt, self.until) = (1, clock::now() + self.lock_wait);
         }
     }
 
     /// Whether to retry after this error.
-    pub(in crate::store) fn may_retry(&self, error: &sqlx::Error) -> bool {
+    pub(in crate::store) fn may_retry(&mut self, error: &sqlx::Error) -> bool {
+        self.note_holder(holder_in(error));
         // A retry does not repeat reads made before the local transaction; only the application
         // can.
         let stays_stale = matches!(
@@ -104,5 +141,25 @@ impl Retry {
         let jittered = self.pause.mul_f64(rand::random_range(0.5..1.0));
         self.pause = (self.pause * 2).min(limits::LOCAL_BACKOFF_CAP);
         tokio::time::sleep(jittered.max(hint.min(limits::LOCAL_BACKOFF_CAP))).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use accede_link::context::sync_scope;
+
+    use super::*;
+
+    #[test]
+    fn attempts_start_again_only_with_a_new_holder_in_a_global_transaction() {
+        let [own, first, second] = [1, 2, 3].map(Xid::from_u64);
+        let mut retry = Retry::new(Duration::ZERO);
+        retry.attempt = limits::LOCAL_ATTEMPTS;
+        for (own, holder) in [(own, first), (own, None), (own, first), (None, second)] {
+            sync_scope(own.map(Into::into), || retry.note_holder(holder));
+            assert!(!retry.has_attempts());
+        }
+        sync_scope(own.map(Into::into), || retry.note_holder(second));
+        assert!(retry.has_attempts());
     }
 }

@@ -283,7 +283,7 @@ executor! {
     Dialect, &'c mut AtConnection<DB>: |connection| connection.pooled();
     Dialect, &'c mut AtTransaction<DB>: |transaction| transaction.0.pooled();
     Dialect, &'c mut AtSavepoint<'_, DB>: |savepoint| AtConnection::pooled(savepoint);
-    Dialect, &'c AtPool<DB>: |pool| PooledConnection::new(crate::suspend(pool.sqlx_pool().acquire()).await?);
+    Dialect, &'c AtPool<DB>: |pool| PooledConnection::new(pool.acquire_direct().await?);
     OwnTables, &'c mut FencedTransaction<DB>: |transaction| transaction.pooled();
     Concurrent, &'c mut XaConnection<DB>: |connection| connection.pooled();
     Concurrent, &'c mut XaTransaction<DB>: |transaction| transaction.0.pooled();

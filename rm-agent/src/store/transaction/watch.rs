@@ -1,7 +1,7 @@
 //! Detects a branch that is blocked in the database and reports it to the coordinator, where the
 //! lock's holder may in turn be waiting for this transaction.
 
-use std::sync::Arc;
+use std::{collections::HashSet, convert::Infallible, sync::Arc, time::Instant};
 
 use accede_proto::Xid;
 use futures_util::{
@@ -10,21 +10,31 @@ use futures_util::{
     stream::{self, BoxStream},
 };
 use tokio::{
-    sync::Semaphore,
-    time::{interval, sleep, timeout},
+    sync::Mutex,
+    time::{sleep, timeout},
 };
 
-use crate::{limits, registrar::Registrar};
+use crate::{clock, limits, registrar::Registrar, store::pool::admission::has_branch};
 
 /// A pool whose branches are reported to the coordinator when they are blocked in the database.
 pub(crate) trait Watched: Clone + Send + Sync + 'static {
     fn registrar(&self) -> &Arc<dyn Registrar>;
     fn resource(&self) -> &str;
-    /// Limits concurrent queries about whether a statement is waiting for a lock.
-    fn questions(&self) -> &Semaphore;
-    /// Asks the database whether the session `backend` is waiting for a lock. Returns `None` if
-    /// there is no answer.
-    fn waits(&self, backend: i64) -> BoxFuture<'_, Option<bool>>;
+    fn waiters(&self) -> &Waiters;
+    /// Asks the database which sessions are waiting for a lock. Returns `None` if there is no
+    /// answer.
+    fn waiting_sessions(&self) -> BoxFuture<'_, Option<HashSet<i64>>>;
+}
+
+/// The latest list of the sessions that wait for a lock. All branches of a pool share it, so that a
+/// long queue costs no more queries than a short one. The mutex is held while the database is asked.
+#[derive(Debug, Default)]
+pub(crate) struct Waiters(Arc<Mutex<Listing>>);
+
+#[derive(Debug, Default)]
+struct Listing {
+    sessions: Option<HashSet<i64>>,
+    expires: Option<Instant>,
 }
 
 /// Detects when a branch is blocked. Fast work pays nothing: no timer starts before the wait
@@ -59,19 +69,26 @@ impl<P: Watched> Watch<P> {
             output = &mut work => return output,
             () = sleep(limits::BLOCKED_AFTER) => {}
         }
-        let mut again = interval(limits::BLOCKED_AGAIN);
-        loop {
-            tokio::select! {
-                biased;
-                output = &mut work => return output,
-                _ = again.tick() => {}
-            }
-            tokio::select! {
-                biased;
-                output = &mut work => return output,
-                () = self.report_if_blocked(xid) => {}
-            }
+        tokio::select! {
+            biased;
+            output = &mut work => output,
+            never = self.keep_reporting(xid) => match never {},
         }
+    }
+
+    /// The future is boxed, because it would otherwise enlarge that of every statement.
+    fn keep_reporting(&self, xid: Xid) -> BoxFuture<'_, Infallible> {
+        Box::pin(async move {
+            loop {
+                self.report_if_blocked(xid).await;
+                // Each report frees a lock's owner from only the first waiter in the queue.
+                let pause = match has_branch(Some(xid)) {
+                    true => limits::OWNER_BLOCKED_AGAIN,
+                    false => limits::BLOCKED_AGAIN,
+                };
+                sleep(pause).await;
+            }
+        })
     }
 
     /// Wraps a statement's output, so that the branch is reported if it is blocked while waiting
@@ -104,32 +121,42 @@ impl<P: Watched> Watch<P> {
         let Some(backend) = self.backend else {
             return true;
         };
-        let pool = self.pool.clone();
-        // A task of its own outlives this wait. Dropping the query would close the connection that
-        // it is testing or opening, so a slow database would be flooded with logins.
-        let query = tokio::spawn(async move {
-            // Ask about one branch at a time, because the query uses the few connections that phase
-            // two needs.
-            let turn = timeout(limits::BLOCKED_QUESTION, pool.questions().acquire());
-            let _permit = turn.await.ok()?.ok()?;
-            let answer = timeout(limits::PHASE_TWO_ACQUIRE_TIMEOUT, pool.waits(backend));
-            answer.await.ok()?
-        });
-        !matches!(
-            timeout(limits::BLOCKED_QUESTION, query).await,
-            Ok(Ok(Some(false)))
-        )
+        let is_listed = async {
+            let mut listing = Arc::clone(&self.pool.waiters().0).lock_owned().await;
+            if listing
+                .expires
+                .is_none_or(|expires| clock::now() >= expires)
+            {
+                let pool = self.pool.clone();
+                // A task of its own outlives this wait. Dropping the query would close the
+                // connection that it is testing or opening, so a slow database would be flooded
+                // with logins.
+                let query = tokio::spawn(async move {
+                    let answer =
+                        timeout(limits::PHASE_TWO_ACQUIRE_TIMEOUT, pool.waiting_sessions());
+                    listing.sessions = answer.await.ok().flatten();
+                    listing.expires = Some(clock::now() + limits::BLOCKED_AGAIN);
+                    listing
+                });
+                listing = query.await.ok()?;
+            }
+            Some(listing.sessions.as_ref()?.contains(&backend))
+        };
+        timeout(limits::BLOCKED_QUESTION, is_listed).await != Ok(Some(false))
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use futures_util::future::join_all;
+    use tokio::sync::Semaphore;
+
     use super::*;
 
     /// A database that answers as many queries as `answers` has permits.
     #[derive(Clone)]
     struct Slow {
-        questions: Arc<Semaphore>,
+        waiters: Arc<Waiters>,
         answers: Arc<Semaphore>,
     }
 
@@ -142,27 +169,42 @@ mod tests {
             "slow"
         }
 
-        fn questions(&self) -> &Semaphore {
-            &self.questions
+        fn waiters(&self) -> &Waiters {
+            &self.waiters
         }
 
-        fn waits(&self, _: i64) -> BoxFuture<'_, Option<bool>> {
+        fn waiting_sessions(&self) -> BoxFuture<'_, Option<HashSet<i64>>> {
             Box::pin(async {
                 self.answers.acquire().await.ok()?.forget();
-                Some(false)
+                Some(HashSet::from([1]))
             })
+        }
+    }
+
+    fn database(answers: usize) -> Slow {
+        Slow {
+            waiters: Arc::default(),
+            answers: Arc::new(Semaphore::new(answers)),
         }
     }
 
     #[tokio::test]
     async fn slow_query_is_neither_dropped_nor_repeated() {
-        let [questions, answers] = [1, 0].map(|permits| Arc::new(Semaphore::new(permits)));
-        let pool = Slow { questions, answers };
-        let watch = Watch::new(&pool, None, Some(1));
+        let pool = database(0);
+        let watch = Watch::new(&pool, None, Some(2));
         assert!(watch.is_blocked().await && watch.is_blocked().await);
         sleep(limits::BLOCKED_AGAIN).await;
         pool.answers.add_permits(2);
-        drop(pool.questions.acquire().await);
+        drop(pool.waiters.0.lock().await);
         assert_eq!(pool.answers.available_permits(), 1);
+    }
+
+    #[tokio::test]
+    async fn waiters_share_their_query() {
+        let pool = database(100);
+        let is_blocked = async |backend| Watch::new(&pool, None, Some(backend)).is_blocked().await;
+        assert!(join_all((1..=100).map(is_blocked)).await[0]);
+        // On a busy machine, the list may have expired meanwhile.
+        assert!(pool.answers.available_permits() > 90);
     }
 }

@@ -27,6 +27,7 @@ mod required;
 mod restores;
 mod roles;
 mod route;
+mod rush;
 mod schema;
 mod servers;
 mod shortcuts;

@@ -14,7 +14,7 @@ use super::{
     super::{Statement, codes, error_number, images, plan::Planner},
     PhaseTwoError, failure, references,
     rows::Step,
-    table::{CurrentTable, OnLocked},
+    table::CurrentTable,
     write::{ForeignKeys, Values},
 };
 use crate::{
@@ -25,6 +25,7 @@ use crate::{
         table::{IncomingKey, ReferentialAction},
     },
     limits::UNDO_STATEMENT_ROWS,
+    store::phase_two::row_waits::OnLocked,
 };
 
 /// The size at which no further undo statement is added to a multi-statement query.

@@ -6,9 +6,8 @@
 use sqlx::{AssertSqlSafe, MySql};
 
 use super::{
-    super::{AtPool, builder::lock_waits, connection::PooledConnection, session::send},
-    failure, mark_undone, phase_two_connection, rows,
-    table::OnLocked,
+    super::{AtPool, builder::lock_waits, connection::PooledConnection},
+    end_undo, failure, mark_undone, phase_two_connection, rows,
 };
 use crate::{
     limits,
@@ -16,6 +15,7 @@ use crate::{
         phase_two::{
             finish::{BranchKey, PhaseTwoError, UNDOABLE},
             joined::Joined,
+            row_waits::RowWaits,
         },
         tables::own_tables::OwnTables as _,
     },
@@ -29,23 +29,11 @@ pub(super) async fn roll_back_batch(
 ) -> Result<Vec<BranchKey>, PhaseTwoError> {
     let mut pooled = phase_two_connection(pool).await?;
     let undone = roll_back_inside(pool, &mut pooled, branches).await;
-    let usual_lock_waits = lock_waits(
-        limits::PHASE_TWO_LOCK_TIMEOUT,
-        limits::PHASE_TWO_STATEMENT_TIMEOUT,
-    );
-    let end = match &undone {
-        Ok((undone, commit)) if !undone.is_empty() => commit,
-        _ => "ROLLBACK",
+    let (undone, end) = match undone {
+        Ok((undone, commit)) if !undone.is_empty() => (undone, Ok(commit)),
+        nothing => (Vec::new(), nothing.map(|_| "ROLLBACK".to_owned())),
     };
-    let end = format!("SET SESSION {usual_lock_waits}; {end}");
-    let undone = undone.map(|(undone, _)| undone);
-    if let Err(error) = send(pooled.get(), end).await {
-        pooled.close().await;
-        return undone.and(Err(failure(&error)));
-    }
-    pool.undos().expire_count();
-    pooled.clean();
-    undone
+    end_undo(pool, pooled, end).await.map(|()| undone)
 }
 
 /// Restores the rows, and returns the undone branches with the SQL that commits.
@@ -71,7 +59,7 @@ async fn roll_back_inside(
         pool.planner(),
         joined.record,
         false,
-        OnLocked::Fail,
+        &mut RowWaits::new(),
     )
     .await?;
     let commit = mark_undone(pool, pooled, &joined.branches).await?;

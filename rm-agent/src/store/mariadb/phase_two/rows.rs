@@ -8,17 +8,18 @@ use std::{collections::BTreeSet, sync::Arc};
 use sqlx::MySqlConnection;
 
 use super::{
-    super::{catalog::columns, plan::Planner},
+    super::{catalog::columns, plan::Planner, session::send},
     PhaseTwoError, added,
     apply::apply_all,
-    failure, renamed, report,
-    table::{CurrentRow, CurrentTable, OnLocked},
+    failure, renamed, report, set_lock_timeout,
+    table::{CurrentRow, CurrentTable},
 };
 use crate::at::{
     codec::{UndoRecord, UndoRow},
     image::RowImage,
     merge::UndoTarget,
 };
+use crate::store::phase_two::{images_of, row_waits::RowWaits};
 
 /// The undo of one row.
 pub(super) struct Step {
@@ -34,13 +35,31 @@ pub(super) struct Step {
     pub(super) was: Option<CurrentRow>,
 }
 
+/// Locks the rows that may have been busy in earlier attempts.
+pub(super) async fn lock_first_rows(
+    connection: &mut MySqlConnection,
+    record: &UndoRecord,
+    waits: &mut RowWaits,
+) -> Result<(), PhaseTwoError> {
+    for (undo, on_locked) in waits.first_rows(record) {
+        let columns = columns::read(connection, &undo.schema, &undo.name).await;
+        let table = CurrentTable::new(undo, &columns.map_err(|error| failure(&error))?)?;
+        let images = images_of(&table.undo.rows)?;
+        let read = table.lock_rows(connection, &images, on_locked);
+        waits.lock(&table.undo.rows, on_locked, read).await?;
+        let shortened = send(connection, set_lock_timeout(waits.timeout_while_holding())).await;
+        shortened.map_err(|error| failure(&error))?;
+    }
+    Ok(())
+}
+
 /// Undoes a record inside the open transaction of `connection`.
 pub(super) async fn undo(
     connection: &mut MySqlConnection,
     planner: &Planner,
     mut record: UndoRecord,
     forced: bool,
-    locked: OnLocked,
+    waits: &mut RowWaits,
 ) -> Result<(), PhaseTwoError> {
     record
         .tables
@@ -64,8 +83,10 @@ pub(super) async fn undo(
         }
         let mut table = CurrentTable::new(undo, &columns)?;
         let rows = std::mem::take(&mut table.undo.rows);
-        let images: Vec<&RowImage> = rows.iter().map(image_of).collect::<Result<_, _>>()?;
-        let mut found = table.lock_rows(connection, &images, locked).await?;
+        let images = images_of(&rows)?;
+        let on_locked = waits.on_locked();
+        let read = table.lock_rows(connection, &images, on_locked);
+        let mut found = waits.lock(&rows, on_locked, read).await?;
         let keys: Vec<_> = images
             .iter()
             .map(|image| table.undo.key_of(image))
@@ -141,11 +162,4 @@ fn may_trigger_actions(table: &CurrentTable, step: &Step) -> bool {
         (Some(now), Some(target)) => table.changes_referenced(&now.image, target),
         (None, _) => false,
     }
-}
-
-fn image_of(row: &UndoRow) -> Result<&RowImage, PhaseTwoError> {
-    row.before
-        .as_ref()
-        .or(row.after.as_ref())
-        .ok_or_else(|| PhaseTwoError::stuck("the undo record has an empty row"))
 }

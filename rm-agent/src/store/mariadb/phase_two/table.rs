@@ -23,16 +23,10 @@ use crate::at::{
     outdated::{self, ColumnStatus},
     table::{Column, Equality, IncomingKey, Table},
 };
+use crate::store::phase_two::row_waits::OnLocked;
 
 /// How many rows one statement reads.
 pub(super) const ROWS_PER_READ: usize = 256;
-
-/// What a locking read does when another transaction has locked a row.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum OnLocked {
-    Wait,
-    Fail,
-}
 
 /// A table of the undo record, with its current definition.
 pub(super) struct CurrentTable {
@@ -269,9 +263,7 @@ impl CurrentTable {
             let mut arguments = MySqlArguments::default();
             keys.bind(&mut arguments).map_err(|error| failure(&error))?;
             let mut sql = read_sql(table, &keys.condition(None));
-            if locked == OnLocked::Fail {
-                sql.push_str(" NOWAIT");
-            }
+            sql.push_str(locked.sql());
             let reading = Statement::own(sql, arguments);
             let rows = read_images(connection, reading, table)
                 .await

@@ -112,7 +112,7 @@ async fn begin_branch(connection: &mut XaConnection) -> Result<(), sqlx::Error> 
         .xid
         .expect("XA has no branch outside of a transaction");
     // The lock timeout is in whole seconds. Use at least one, because zero would not wait at all.
-    let seconds = branch.remaining().as_secs().max(1);
+    let seconds = branch.lock_wait().as_secs().max(1);
     let row = begin(at, pooled, xid, |name| session::begin_xa(seconds, name)).await?;
     let row = row.ok_or(sqlx::Error::RowNotFound)?;
     branch.begin(session::read_xa(&row)?);

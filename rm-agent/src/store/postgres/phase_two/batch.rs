@@ -14,7 +14,6 @@ use sqlx::{PgConnection, Row as _};
 
 use super::{
     BranchKey, PhaseTwoError, begin, columns_of,
-    lock::OnLocked,
     migration::UndoContext,
     release_after_error,
     sets::{Change, Work},
@@ -28,7 +27,10 @@ use crate::{
     },
     limits,
     store::{
-        phase_two::finish::{UNDOABLE, UNDONE},
+        phase_two::{
+            finish::{UNDOABLE, UNDONE},
+            row_waits::OnLocked,
+        },
         postgres::{
             AtPool,
             catalog::{Described, describe},

@@ -2,19 +2,24 @@
 
 use std::collections::HashMap;
 
-use sqlx::{PgConnection, Row as _};
+use sqlx::{AssertSqlSafe, PgConnection, Row as _};
 
 use super::{
-    super::values::Bound,
+    super::{catalog::describe, values::Bound},
     PhaseTwoError,
+    migration::UndoContext,
     table::{CurrentTable, changed},
 };
 use crate::{
     at::{
-        codec::UndoRow,
+        codec::{UndoRecord, UndoRow},
         image::{RowImage, Value},
     },
     limits::UNDO_STATEMENT_ROWS,
+    store::phase_two::{
+        images_of,
+        row_waits::{OnLocked, RowWaits},
+    },
 };
 
 /// The result of looking up a row by its key.
@@ -30,30 +35,49 @@ pub(super) struct LockedRow {
     pub(super) rest: Option<String>,
 }
 
-/// How to handle rows that other transactions have locked.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum OnLocked {
-    Wait,
-    Skip,
+/// The statement that limits the lock waits of an undo that holds a row.
+pub(super) fn shorten_timeout(waits: &RowWaits) -> String {
+    let timeout = waits.timeout_while_holding().as_millis();
+    format!("SET LOCAL lock_timeout = {timeout}")
+}
+
+/// Locks the rows that may have been busy in earlier attempts.
+pub(super) async fn lock_first_rows(
+    connection: &mut PgConnection,
+    record: &UndoRecord,
+    undoing: UndoContext,
+    waits: &mut RowWaits,
+) -> Result<(), PhaseTwoError> {
+    for (undo, on_locked) in waits.first_rows(record) {
+        let now = describe(connection, &undo.schema, &undo.name).await?;
+        let table = CurrentTable::new(undo, now.as_ref(), undoing)?;
+        let images = images_of(&table.undo.rows)?;
+        let read = table.read(connection, &images, on_locked);
+        waits.lock(&table.undo.rows, on_locked, read).await?;
+        let shorten = sqlx::raw_sql(AssertSqlSafe(shorten_timeout(waits)));
+        shorten.execute(&mut *connection).await?;
+    }
+    Ok(())
 }
 
 impl CurrentTable {
-    /// Locks these rows in key order. Returns each row's current state, in the order of `rows`.
+    /// Locks these rows. Returns each row's current state, in the order of `rows`.
     pub(super) async fn lock(
         &self,
         connection: &mut PgConnection,
         rows: &[UndoRow],
+        waits: &mut RowWaits,
     ) -> Result<Vec<LockedRow>, PhaseTwoError> {
-        let images: Option<Vec<&RowImage>> = rows.iter().map(UndoRow::any_image).collect();
-        let images =
-            images.ok_or_else(|| PhaseTwoError::stuck("the undo record has an empty row"))?;
-        let mut found = self.read(connection, &images, OnLocked::Wait).await?;
+        let images = images_of(rows)?;
+        let on_locked = waits.on_locked();
+        let read = self.read(connection, &images, on_locked);
+        let mut found = waits.lock(rows, on_locked, read).await?;
         let of_row = |image: &&RowImage| found.remove(&self.undo.key_of(image)).unwrap_or_default();
         let mut all: Vec<LockedRow> = images.iter().map(of_row).collect();
         if !found.is_empty() {
             let missing = all.iter_mut().zip(&images);
             for (locked_row, image) in missing.filter(|(found, _)| found.current.is_none()) {
-                let found = self.read(connection, &[image], OnLocked::Wait).await?;
+                let found = self.read(connection, &[image], on_locked).await?;
                 locked_row.equal = found.into_values().find_map(|found| found.current);
             }
         }
@@ -80,10 +104,7 @@ impl CurrentTable {
                 self.name,
                 self.keys_condition(&mut bound, images),
                 self.key_names().join(", "),
-                match locked {
-                    OnLocked::Wait => "",
-                    OnLocked::Skip => " SKIP LOCKED",
-                },
+                locked.sql(),
             );
             let mut by_key = HashMap::with_capacity(images.len());
             for row in &bound.fetch(connection, sql).await? {

@@ -1,6 +1,6 @@
 //! Restores a branch's rows to their state before the branch.
 //!
-//! Every row is first locked, in key order, and compared. The rows are changed, in reverse order,
+//! Every row is first locked and compared. The rows are changed, in reverse order,
 //! only if all of them can be undone.
 
 use sqlx::PgConnection;
@@ -22,7 +22,7 @@ use crate::{
         image::RowImage,
         merge::UndoTarget,
     },
-    store::phase_two::finish::BranchKey,
+    store::phase_two::{finish::BranchKey, row_waits::RowWaits},
 };
 
 /// One row that the undo must restore.
@@ -82,6 +82,7 @@ pub(super) async fn undo(
     (key, mut record): (BranchKey, UndoRecord),
     undoing: UndoContext,
     strategy: UndoStrategy,
+    waits: &mut RowWaits,
 ) -> Result<(), Failure> {
     record
         .tables
@@ -99,7 +100,7 @@ pub(super) async fn undo(
     let (mut found, forced) = (Found::default(), undoing.forced);
     for (number, table) in tables.iter_mut().enumerate() {
         found
-            .add(connection, (number, table), forced, strategy)
+            .add(connection, (number, table), forced, strategy, waits)
             .await?;
     }
     let Found {
@@ -167,12 +168,13 @@ impl Found {
         (number, table): (usize, &mut CurrentTable),
         forced: bool,
         strategy: UndoStrategy,
+        waits: &mut RowWaits,
     ) -> Result<(), PhaseTwoError> {
         let mut rows = std::mem::take(&mut table.undo.rows);
         // A row without a net change matters only when intermediate states are replayed, where it
         // may have to free a unique value for another row.
         rows.retain(|row| row.before != row.after || strategy == UndoStrategy::Replay);
-        let found = table.lock(connection, &rows).await?;
+        let found = table.lock(connection, &rows, waits).await?;
         let absent = rows.iter().zip(&found);
         let absent =
             absent.filter(|(row, found)| found.current.is_none() && row.before != row.after);

@@ -77,7 +77,7 @@ impl Local<'_> {
         let planner = self.proxied.pool.planner();
         let mut catalog = self.proxied.catalog().await?;
         let keys = notes::skipped_keys(planner, catalog.get(), report);
-        let mut keys = with_catalog_timeout(self.branch.remaining(), keys).await?;
+        let mut keys = with_catalog_timeout(self.branch.lock_wait(), keys).await?;
         self.proxied.release(catalog).await?;
         keys.retain(|key| locked.binary_search_by(|known| (**known).cmp(key)).is_err());
         self.unconfirmed.extend(keys);
@@ -93,7 +93,7 @@ impl Local<'_> {
         let (planner, id) = (self.proxied.pool.planner(), table_id(id)?);
         let mut catalog = self.proxied.catalog().await?;
         let info = with_catalog_timeout(
-            self.branch.remaining(),
+            self.branch.lock_wait(),
             planner.captured_table(id, catalog.get()),
         )
         .await;

@@ -121,8 +121,7 @@ impl<'a> Local<'a> {
             pool,
             self.branch.ending,
         );
-        let mut branch = branch.expect("a branch with an XID is not plain");
-        branch.started = self.branch.started;
+        let branch = branch.expect("a branch with an XID is not plain");
         let mut early = async move { branch.register(pool, xid, locks, Vec::new()).await }.boxed();
         let register = async {
             early = future::ready((&mut early).await).boxed();
@@ -165,7 +164,7 @@ impl<'a> Local<'a> {
     }
 
     fn facts(&self) -> impl Future<Output = Result<&'a Facts, Error>> + use<'a> {
-        with_catalog_timeout(self.branch.remaining(), self.proxied.facts())
+        with_catalog_timeout(self.branch.lock_wait(), self.proxied.facts())
     }
 
     fn collect(&self, has_changes: bool) -> Request {
@@ -267,7 +266,7 @@ impl<'a> Local<'a> {
         }
         self.proxied.use_locked(report)?;
         let (proxied, branch) = (self.proxied, &mut self.branch);
-        let (planner, time_limit) = (proxied.pool.planner(), branch.remaining());
+        let (planner, time_limit) = (proxied.pool.planner(), branch.lock_wait());
         let describe = async {
             let mut catalog = proxied.catalog().await?;
             branch.own.capture = Some(Capture::default());

@@ -57,7 +57,7 @@ impl Local<'_> {
         if self.proxied.mode == Mode::Xa || duplicate.index.is_empty() {
             return Ok(());
         }
-        match with_catalog_timeout(self.branch.remaining(), self.duplicate_keys(duplicate)).await {
+        match with_catalog_timeout(self.branch.lock_wait(), self.duplicate_keys(duplicate)).await {
             Err(Error::Database { source, .. })
                 if is_unanswerable(&source)
                     || sql_state(&source).as_deref() == Some(codes::LOCK_NOT_AVAILABLE) =>

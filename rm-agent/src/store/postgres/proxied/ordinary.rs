@@ -76,7 +76,7 @@ impl Local<'_> {
             let touched = notes::touched(pool.planner(), catalog.get(), &report).await?;
             proxied.release(catalog).await.map(|()| touched)
         };
-        let touched = with_catalog_timeout(self.branch.remaining(), read).await;
+        let touched = with_catalog_timeout(self.branch.lock_wait(), read).await;
         let log =
             |error: &Error| tracing::debug!(%error, "could not tell an ordinary write's keys");
         touched.inspect_err(log).ok()

@@ -116,7 +116,7 @@ async fn begin(connection: &mut XaConnection) -> Result<(), sqlx::Error> {
         ..Session::default()
     };
     let branch = branch.as_mut().expect("only called for a branch");
-    let timeout = branch.remaining().max(limits::MIN_LOCK_TIMEOUT).as_millis();
+    let timeout = branch.lock_wait().max(limits::MIN_LOCK_TIMEOUT).as_millis();
     let begin = at.begins();
     let send = pooled.first(at.sqlx_pool(), |connection, session| {
         let message = match session.xa {
