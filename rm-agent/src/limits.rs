@@ -238,6 +238,16 @@ pub const PHASE_TWO_STATEMENT_TIMEOUT: Duration = Duration::from_secs(30);
 /// connection. The database ends the statement sooner, so this is for a connection that has gone silent.
 pub(crate) const DATABASE_SILENCE: Duration = Duration::from_secs(35);
 
+/// From how long on a commit on PostgreSQL may have had its wait for the synchronous standby canceled.
+/// An operator or a watchdog takes longer to react.
+pub(crate) const SLOW_COMMIT: Duration = Duration::from_secs(1);
+
+/// How many further commits may try to confirm such a commit, if they are slow too.
+pub(crate) const STANDBY_CONFIRMATIONS: u32 = 3;
+
+/// How long the agent relies on having seen that PostgreSQL has no synchronous standby.
+pub(crate) const NO_STANDBY_KEPT: Duration = Duration::from_secs(1);
+
 /// How long an XA branch is kept open to wait for an order before it is prepared. Most transactions
 /// take less time from their first branch to their end, and holding the connection for this long
 /// barely affects other work.

@@ -17,8 +17,9 @@ use sqlx::{
     postgres::{PgDatabaseError, PgSeverity},
 };
 
-use super::codes;
+use super::{codes, standby};
 use crate::{
+    clock,
     error::{Error, sql_state},
     store::transaction::outcome::NotCommitted,
 };
@@ -81,10 +82,7 @@ impl CommitInquiry {
                 return Ok(());
             }
             Some(false) => (rolled_back(xid, error), true),
-            None => {
-                let reason = accede_connect::explain(&error);
-                (Error::CommitUnknown { xid, reason }, false)
-            }
+            None => (unknown(xid, &error), false),
         };
         Err(NotCommitted { error, certain })
     }
@@ -92,6 +90,20 @@ impl CommitInquiry {
 
 /// Sends the SQL that ends phase one. Its second-to-last statement must return [`ID`].
 pub(super) async fn send(
+    connection: &mut PgConnection,
+    xid: Xid,
+    text: String,
+) -> Result<(), NotCommitted> {
+    let began = clock::now();
+    send_and_inquire(connection, xid, text).await?;
+    let confirmed = standby::confirm_if_slow(connection, began).await;
+    confirmed.map_err(|error| NotCommitted {
+        error: unknown(xid, &error),
+        certain: false,
+    })
+}
+
+async fn send_and_inquire(
     connection: &mut PgConnection,
     xid: Xid,
     text: String,
@@ -118,6 +130,11 @@ pub(super) async fn send(
         inquiry.answer(status);
     }
     inquiry.conclude()
+}
+
+fn unknown(xid: Xid, error: &sqlx::Error) -> Error {
+    let reason = accede_connect::explain(error);
+    Error::CommitUnknown { xid, reason }
 }
 
 /// Translates the error of a branch that has certainly not committed.

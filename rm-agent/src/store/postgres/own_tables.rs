@@ -15,6 +15,7 @@ use super::{
     messages,
     phase_two::{self, is_of_branches, release_after_error},
     pooler::PHASE_TWO_SETTINGS,
+    standby,
 };
 use crate::{
     clock,
@@ -255,6 +256,17 @@ impl OwnTables for Postgres {
     ) -> BoxFuture<'c, Result<(), NotCommitted>> {
         let message = format!("{insert}; SELECT {ID}; COMMIT");
         Box::pin(commit::send(pooled.get(), xid, message))
+    }
+
+    fn send_commit(
+        connection: &mut Self::Connection,
+        text: String,
+    ) -> BoxFuture<'_, Result<(), sqlx::Error>> {
+        Box::pin(standby::commit(connection, text))
+    }
+
+    fn await_standby(pool: &AtPool) -> BoxFuture<'_, Result<(), sqlx::Error>> {
+        Box::pin(pool.await_standby())
     }
 
     fn failure(error: &sqlx::Error) -> PhaseTwoError {

@@ -31,6 +31,7 @@ use super::{
     AtPool, codes,
     connection::PooledConnection,
     pooler::PHASE_TWO_SETTINGS,
+    standby,
     values::{is_malformed_parameter, is_rejected_value},
 };
 pub(crate) use crate::store::phase_two::finish::{BranchKey, PhaseTwoError, UndoPolicy};
@@ -229,8 +230,7 @@ async fn roll_back_once(
     let mut pooled = begin(pool, &settings).await?;
     match roll_back_inside(&mut pooled, key, was_done, policy, strategy, waits).await {
         Ok(end) => {
-            let end = sqlx::raw_sql(sqlx::AssertSqlSafe(end));
-            end.execute(pooled.get()).await?;
+            standby::commit(pooled.get(), end).await?;
             pooled.clean();
             Ok(())
         }

@@ -1,10 +1,14 @@
 //! The PostgreSQL-specific state of a connection pool.
 
-use std::sync::{
-    Arc,
-    atomic::{AtomicBool, Ordering},
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Instant,
 };
 
+use parking_lot::Mutex;
 use sqlx::{Connection as _, Either, PgPool, Postgres};
 
 use super::{
@@ -42,6 +46,7 @@ pub(in crate::store) struct PgPoolState {
     behind_pooler: bool,
     undo_tracking: OptionalFunction,
     current_capture: OptionalFunction,
+    has_no_standby_until: Mutex<Option<Instant>>,
 }
 
 const OLD_CAPTURE: &str = "the capture is that of an earlier version, which overlooks some writes \
@@ -62,6 +67,7 @@ impl PgPoolState {
             behind_pooler,
             undo_tracking: OptionalFunction::new(undone::CHECK, NO_UNDO_TRACKING),
             current_capture: OptionalFunction::new("accede_capture.start", OLD_CAPTURE),
+            has_no_standby_until: Mutex::default(),
         }
     }
 }
@@ -93,6 +99,10 @@ impl AtPool {
 
     pub(super) fn current_capture(&self) -> &OptionalFunction {
         &self.own().current_capture
+    }
+
+    pub(super) fn has_no_standby_until(&self) -> &Mutex<Option<Instant>> {
+        &self.own().has_no_standby_until
     }
 
     pub(super) fn sessions_stay(&self) -> bool {

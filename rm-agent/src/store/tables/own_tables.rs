@@ -292,6 +292,20 @@ pub(in crate::store) trait OwnTables: Dialect {
         "COMMIT"
     }
 
+    /// Sends SQL that ends with a commit, which is durable when this returns.
+    fn send_commit(
+        connection: &mut Self::Connection,
+        text: String,
+    ) -> BoxFuture<'_, Result<(), sqlx::Error>> {
+        Box::pin(async { Self::send(connection, text).await.map(drop) })
+    }
+
+    /// Waits until a failover can no longer lose what is visible now. It must come between finding
+    /// another transaction's row and acting on it outside the database.
+    fn await_standby(_: &AtPool<Self>) -> BoxFuture<'_, Result<(), sqlx::Error>> {
+        Box::pin(std::future::ready(Ok(())))
+    }
+
     /// Rolls back a phase-two connection so that it can be reused.
     fn roll_back_for_reuse(pooled: &mut PooledConnection<Self>) -> BoxFuture<'_, ()> {
         Box::pin(async move {

@@ -35,6 +35,7 @@ use crate::{
             AtPool,
             catalog::{Described, describe},
             connection::PooledConnection,
+            standby,
         },
     },
 };
@@ -52,7 +53,7 @@ pub(crate) async fn roll_back_batch(
     let mut pooled = begin(pool, &settings).await?;
     match roll_back_inside(&mut pooled, branches).await {
         Ok(undone) if !undone.is_empty() => {
-            sqlx::raw_sql("COMMIT").execute(pooled.get()).await?;
+            standby::commit(pooled.get(), "COMMIT".to_owned()).await?;
             pooled.clean();
             Ok(undone)
         }

@@ -9,8 +9,11 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use sqlx::{AssertSqlSafe, Postgres, Row as _};
 
-use super::super::{AtPool, codes, connection::PooledConnection, pooler::PHASE_TWO_SETTINGS};
+use super::super::{
+    AtPool, codes, connection::PooledConnection, pooler::PHASE_TWO_SETTINGS, standby,
+};
 use crate::{
+    clock,
     error::{Error, sql_state},
     limits,
     store::{
@@ -194,21 +197,8 @@ impl BranchLookup {
     /// The primary shows a prepare or a commit even if its own wait for the standby has not ended
     /// well.
     async fn await_standby(&mut self) -> Result<(), PhaseTwoError> {
-        // A commit waits only if it has written to the WAL, which a row does even if it is rolled
-        // back. No branch has a negative number.
-        let write = format!(
-            "{}; {}; SAVEPOINT accede; \
-             INSERT INTO accede_fence (xid, branch_id, status, resource, created) \
-             VALUES ({}, -1, {BARRED}, '', clock_timestamp()); \
-             ROLLBACK TO accede; COMMIT",
-            self.pool.begins(),
-            *PHASE_TWO_SETTINGS,
-            self.key.xid_column(),
-        );
         self.pooled.mark_dirty();
-        sqlx::raw_sql(AssertSqlSafe(write))
-            .execute(self.pooled.get())
-            .await?;
+        standby::confirm(self.pooled.get()).await?;
         self.pooled.clean();
         Ok(())
     }
@@ -222,12 +212,9 @@ impl BranchLookup {
              WHERE gid = '{}'",
             self.name
         );
-        for sql in [switch, command] {
-            sqlx::raw_sql(AssertSqlSafe(sql))
-                .execute(self.pooled.get())
-                .await?;
-        }
-        Ok(())
+        let switch = sqlx::raw_sql(AssertSqlSafe(switch));
+        switch.execute(self.pooled.get()).await?;
+        standby::commit(self.pooled.get(), command).await
     }
 
     /// Runs `{verb} PREPARED` for the branch. Returns false if there is no such prepared
@@ -238,12 +225,12 @@ impl BranchLookup {
         // A cached connection may be dead. Sending again is safe: a repeat finds the branch
         // finished.
         let send = self.pooled.first(pool, |connection, _| {
-            Box::pin(sqlx::raw_sql(AssertSqlSafe(message.clone())).execute(connection))
+            Box::pin(standby::commit(connection, message.clone()))
         });
         let mut ended = match send.await {
             // Reconnecting has failed, so the error's code says nothing about the branch.
             Err(error) if self.pooled.is_closed() => return Err(error.into()),
-            ended => ended.map(drop),
+            ended => ended,
         };
         let state = ended.as_ref().err().and_then(sql_state);
         if state.as_deref() == Some(codes::INSUFFICIENT_PRIVILEGE) && self.pool.sessions_stay() {
@@ -388,6 +375,7 @@ async fn fence_off(
         Postgres::text(pool.resource()),
     );
     pooled.mark_dirty();
+    let began = clock::now();
     let answer = sqlx::raw_sql(AssertSqlSafe(message))
         .fetch_all(pooled.get())
         .await;
@@ -401,6 +389,7 @@ async fn fence_off(
             };
         }
     };
+    standby::confirm_if_slow(pooled.get(), began).await?;
     pooled.clean();
     match rows.first() {
         Some(row) => Ok(Some(row.try_get(0)?)),

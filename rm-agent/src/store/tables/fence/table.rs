@@ -169,11 +169,13 @@ impl<DB: OwnTables> Fences for AtPool<DB> {
             DB::text(subscription),
         );
         Box::pin(async move {
-            match DB::send(transaction.pooled.get(), insert).await {
-                Ok(_) => Ok(true),
-                Err(sqlx::Error::Database(error)) if error.is_unique_violation() => Ok(false),
-                Err(error) => Err(DB::failure(&error)),
-            }
+            let is_new = match DB::send(transaction.pooled.get(), insert).await {
+                Err(sqlx::Error::Database(error)) if error.is_unique_violation() => {
+                    DB::await_standby(self).await.map(|()| false)
+                }
+                inserted => inserted.map(|_| true),
+            };
+            is_new.map_err(|error| DB::failure(&error))
         })
     }
 
@@ -263,7 +265,7 @@ async fn commit_after<DB: OwnTables>(
         });
     }
     let commit = DB::commit_fenced(transaction.begun.is_some());
-    let closed = DB::send(
+    let closed = DB::send_commit(
         transaction.pooled.get(),
         [DB::STILL_OPEN, &last, commit].concat(),
     );

@@ -81,8 +81,13 @@ macro_rules! impl_inbox_tables {
                     $insert, " INTO accede_inbox (message_id, subscription) VALUES (", $id, ", ", $second, ")",
                     $unless_taken
                 );
-                let noted = sqlx::query(insert).bind(id.to_string()).bind(subscription).execute(tx).await;
-                Ok(noted.map_err(missing::<Self>("accede_inbox", "recording a message in the inbox"))?.rows_affected() == 1)
+                let noted = sqlx::query(insert).bind(id.to_string()).bind(subscription).execute(&mut *tx).await;
+                let noted = noted.map_err(missing::<Self>("accede_inbox", "recording a message in the inbox"))?;
+                let is_new = noted.rows_affected() == 1;
+                if !is_new {
+                    Self::await_standby(&tx.pool).await?;
+                }
+                Ok(is_new)
             }
 
             async fn is_noted(tx: &mut AtConnection<Self>, id: Uuid, subscription: &str) -> sqlx::Result<bool> {

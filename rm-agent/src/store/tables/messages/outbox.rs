@@ -291,5 +291,14 @@ async fn page<DB: OwnTables>(
                 .transpose()?,
         })
     };
-    select(pool, query, read).await
+    let page = select(pool, query, read).await?;
+    if page
+        .iter()
+        .any(|waiting| waiting.disposition == Disposition::Send)
+    {
+        DB::await_standby(pool)
+            .await
+            .map_err(|error| DB::failure(&error))?;
+    }
+    Ok(page)
 }
