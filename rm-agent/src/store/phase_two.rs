@@ -7,7 +7,12 @@ pub(crate) mod ledger;
 pub(super) mod report;
 pub(super) mod row_waits;
 
-use super::phase_two::finish::{BranchKey, PhaseTwoError, UNDOABLE, UndoPolicy};
+use sqlx::Pool;
+
+use super::{
+    phase_two::finish::{BranchKey, PhaseTwoError, UNDOABLE, UndoPolicy},
+    pool::connection::{Poolable, PooledConnection},
+};
 use crate::at::{
     codec::{UndoRecord, UndoRow},
     image::RowImage,
@@ -49,6 +54,17 @@ pub(super) fn judge(
             .map_err(|error| PhaseTwoError::stuck(error.to_string())),
         _ => Ok(Verdict::Nothing),
     }
+}
+
+/// Acquires a connection of a phase-two pool, which is closed on drop unless it is marked clean.
+pub(super) async fn connect<DB: Poolable>(
+    pool: &Pool<DB>,
+) -> Result<PooledConnection<DB>, PhaseTwoError> {
+    let connection = pool.acquire().await;
+    let connection = connection.map_err(|error| PhaseTwoError::no_connection(&error))?;
+    let mut pooled = PooledConnection::new(connection);
+    pooled.mark_dirty();
+    Ok(pooled)
 }
 
 /// An image of each row, for finding it by its key.

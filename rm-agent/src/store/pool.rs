@@ -24,6 +24,7 @@ use tokio::{sync::Notify, time::sleep};
 use super::{
     PoolSettings,
     dialect::Dialect,
+    phase_two::finish::PhaseTwoError,
     pool::{
         builder::{AtPoolBuilder, Connections, Rotation},
         cache::ConnectionCache,
@@ -179,8 +180,11 @@ impl<DB: Dialect> AtPool<DB> {
     }
 
     /// Acquires a phase-two connection, which returns to its cache when dropped.
-    pub(super) async fn acquire_for_phase_two(&self) -> Result<PooledConnection<DB>, sqlx::Error> {
-        self.inner.phase_two_cache.acquire_connection().await
+    pub(super) async fn acquire_for_phase_two(
+        &self,
+    ) -> Result<PooledConnection<DB>, PhaseTwoError> {
+        let acquired = self.inner.phase_two_cache.acquire_connection().await;
+        acquired.map_err(|error| PhaseTwoError::no_connection(&error))
     }
 
     /// The database-specific part of this pool's state.

@@ -20,10 +20,15 @@ use crate::{
     clock,
     error::Error,
     store::{
-        phase_two::finish::{BranchKey, PhaseTwoError},
+        phase_two::{
+            connect,
+            finish::{BranchKey, PhaseTwoError},
+        },
         tables::{
             messages::RowKey,
-            own_tables::{Begun, Opened, OwnTables, Refusal, hex, look_over_network},
+            own_tables::{
+                Begun, Opened, OwnTables, Refusal, hex, look_over_network, query_and_release,
+            },
         },
         transaction::outcome::NotCommitted,
     },
@@ -171,7 +176,7 @@ impl OwnTables for MySql {
         text: String,
     ) -> BoxFuture<'_, Result<Vec<MySqlRow>, PhaseTwoError>> {
         Box::pin(async move {
-            let done = Self::query_pool(pool.phase_two(), text);
+            let done = query_and_release(connect(pool.phase_two()).await?, text);
             done.await.map_err(|error| lock_wait_failure(&error))
         })
     }
@@ -197,8 +202,7 @@ impl OwnTables for MySql {
 
     fn open(pool: &AtPool, text: String) -> BoxFuture<'_, Opened<Self>> {
         Box::pin(async move {
-            let acquired = pool.acquire_for_phase_two().await;
-            let mut pooled = acquired.map_err(|error| failure(&error))?;
+            let mut pooled = pool.acquire_for_phase_two().await?;
             pooled.mark_dirty();
             let row = phase_two::open(&mut pooled, session::begin_phase_two(&text)).await?;
             Ok((pooled, row.into_iter().collect()))

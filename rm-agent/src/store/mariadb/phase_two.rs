@@ -28,7 +28,7 @@ use super::{
 use crate::limits;
 use crate::store::{
     phase_two::{
-        Verdict,
+        Verdict, connect,
         finish::{
             BranchKey, LATE_COMMIT_MARKER, PhaseTwo, PhaseTwoError, UNDONE, UndoPolicy, XaPhaseTwo,
         },
@@ -45,9 +45,7 @@ pub(super) fn failure(error: &sqlx::Error) -> PhaseTwoError {
         return PhaseTwoError::of_driver(error);
     };
     match number {
-        number if is_outage(number) || is_refused_login(error) => {
-            PhaseTwoError::Unavailable { reason }
-        }
+        _ if is_outage(error) || is_refused_login(error) => PhaseTwoError::Unavailable { reason },
         codes::LOCK_WAIT_TIMEOUT | codes::LOCK_NOWAIT | codes::LOCK_DEADLOCK => {
             PhaseTwoError::locked()
         }
@@ -75,9 +73,9 @@ pub(super) fn failure(error: &sqlx::Error) -> PhaseTwoError {
 
 /// Whether the error means that the database currently accepts no writes from any client. That is
 /// treated like a server that does not respond.
-const fn is_outage(number: u16) -> bool {
+pub(in crate::store) fn is_outage(error: &sqlx::Error) -> bool {
     matches!(
-        number,
+        error_number(error).unwrap_or_default(),
         // The server accepts no more sessions, or none from this host or user.
         codes::CON_COUNT_ERROR | codes::HOST_IS_BLOCKED | codes::CANT_CREATE_THREAD | codes::TOO_MANY_USER_CONNECTIONS | codes::USER_LIMIT_REACHED
         // The server is shutting down, or has ended the session.
@@ -152,14 +150,6 @@ impl PhaseTwo for MySql {
     }
 }
 
-/// Acquires a phase-two connection, which is closed on drop unless it is marked clean.
-async fn phase_two_connection(pool: &AtPool) -> Result<PooledConnection, PhaseTwoError> {
-    let connection = pool.phase_two().acquire().await;
-    let mut pooled = PooledConnection::new(connection.map_err(|error| failure(&error))?);
-    pooled.mark_dirty();
-    Ok(pooled)
-}
-
 /// Durably undoes a branch. A repeated call finds the branch marked as undone and does nothing.
 /// `was_done` means that the branch reported its local commit, so its undo record must exist.
 pub(crate) async fn roll_back(
@@ -170,7 +160,7 @@ pub(crate) async fn roll_back(
 ) -> Result<(), PhaseTwoError> {
     let mut waits = RowWaits::new();
     loop {
-        let mut pooled = phase_two_connection(pool).await?;
+        let mut pooled = connect(pool.phase_two()).await?;
         let undone = roll_back_inside(pool, &mut pooled, key, was_done, policy, &mut waits).await;
         match end_undo(pool, pooled, undone).await {
             Err(error) if waits.try_again(&error).await => {}

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use uuid::Uuid;
 
-use crate::store::{pool::AtPool, tables::own_tables::OwnTables};
+use crate::store::{mariadb, pool::AtPool, postgres, tables::own_tables::OwnTables};
 
 /// The status of an unfinished branch's row, in both `undo_log` and `accede_fence`.
 pub(in crate::store) const LIVE: i16 = 0;
@@ -106,6 +106,13 @@ impl PhaseTwoError {
         *self == Self::locked()
     }
 
+    /// No connection could be had. Whatever the server's reason, it is not the branch's fault.
+    pub(crate) fn no_connection(error: &sqlx::Error) -> Self {
+        Self::Unavailable {
+            reason: accede_connect::explain(error),
+        }
+    }
+
     /// Classifies an error of the driver, or of a database whose kind is unknown.
     pub(crate) fn of_driver(error: &sqlx::Error) -> Self {
         let reason = error.to_string();
@@ -116,7 +123,12 @@ impl PhaseTwoError {
             | sqlx::Error::PoolTimedOut
             | sqlx::Error::PoolClosed
             | sqlx::Error::WorkerCrashed => Self::Unavailable { reason },
-            _ if accede_connect::is_refused_login(error) => Self::Unavailable { reason },
+            _ if accede_connect::is_refused_login(error)
+                || postgres::phase_two::is_outage(error)
+                || mariadb::phase_two::is_outage(error) =>
+            {
+                Self::Unavailable { reason }
+            }
             _ => Self::Failed { reason },
         }
     }

@@ -23,7 +23,10 @@ use crate::{
     limits,
     message::Message,
     store::{
-        phase_two::finish::{BranchKey, PhaseTwoError},
+        phase_two::{
+            connect,
+            finish::{BranchKey, PhaseTwoError},
+        },
         tables::{
             messages::{RowKey, outbox::NewRow},
             own_tables::{Begun, Opened, OwnTables, Refusal, answered, hex, look_over_network},
@@ -153,8 +156,7 @@ impl OwnTables for Postgres {
     ) -> BoxFuture<'_, Result<Vec<PgRow>, PhaseTwoError>> {
         let text = AssertSqlSafe(format!("{}; {text}", *PHASE_TWO_SETTINGS));
         Box::pin(async move {
-            let mut pooled = PooledConnection::new(pool.phase_two().acquire().await?);
-            pooled.mark_dirty();
+            let mut pooled = connect(pool.phase_two()).await?;
             let rows = answered(sqlx::raw_sql(text).fetch_all(pooled.get())).await;
             let rows = rows.map_err(|error| phase_two::failure(&error));
             match &rows {

@@ -17,7 +17,11 @@ mod table;
 mod xa;
 
 use futures_util::future::BoxFuture;
-use sqlx::{Postgres, Row as _, error::ErrorKind, postgres::PgRow};
+use sqlx::{
+    Postgres, Row as _,
+    error::{DatabaseError, ErrorKind},
+    postgres::{PgDatabaseError, PgRow},
+};
 
 pub(crate) use batch::roll_back_batch;
 #[cfg(test)]
@@ -38,7 +42,7 @@ pub(crate) use crate::store::phase_two::finish::{BranchKey, PhaseTwoError, UndoP
 use crate::{
     error::sql_state,
     store::phase_two::{
-        Verdict,
+        Verdict, connect,
         finish::{LATE_COMMIT_MARKER, PhaseTwo, UNDONE, XaPhaseTwo},
         judge,
         row_waits::RowWaits,
@@ -51,9 +55,19 @@ impl From<sqlx::Error> for PhaseTwoError {
     }
 }
 
-/// Whether the SQLSTATE means that the database is temporarily unavailable. That is not the
-/// branch's fault, and passes without any repair of the branch.
-fn is_outage(code: &str) -> bool {
+/// Whether the error means that the database is temporarily unavailable. That is not the branch's
+/// fault, and passes without any repair of the branch.
+pub(in crate::store) fn is_outage(error: &sqlx::Error) -> bool {
+    let is_postgres =
+        |error: &&dyn DatabaseError| error.try_downcast_ref::<PgDatabaseError>().is_some();
+    let code = error
+        .as_database_error()
+        .filter(is_postgres)
+        .and_then(DatabaseError::code);
+    code.is_some_and(|code| is_outage_code(&code)) && !is_malformed_parameter(error)
+}
+
+fn is_outage_code(code: &str) -> bool {
     // A connection failure; a server that is starting or stopping; a server that is out of memory,
     // disk space or connections.
     ["08", "57P", "53"].iter().any(|class| code.starts_with(class))
@@ -80,10 +94,9 @@ pub(super) fn failure(error: &sqlx::Error) -> PhaseTwoError {
         .as_database_error()
         .is_some_and(|database| database.kind() != ErrorKind::Other);
     match state.as_str() {
-        code if is_outage(code) && !is_malformed_parameter(error) => {
+        _ if is_outage(error) || accede_connect::is_refused_login(error) => {
             PhaseTwoError::Unavailable { reason }
         }
-        _ if accede_connect::is_refused_login(error) => PhaseTwoError::Unavailable { reason },
         _ if reason.contains(ALTERED_MEANWHILE) => PhaseTwoError::Failed {
             reason: format!("{ALTERED_MEANWHILE}; the agent will retry"),
         },
@@ -202,9 +215,8 @@ pub(super) async fn release_after_error(pooled: &mut PooledConnection, why: &Pha
 }
 
 /// Begins a local transaction for an undo. `settings` is appended to the first message.
-async fn begin(pool: &AtPool, settings: &str) -> Result<PooledConnection, sqlx::Error> {
-    let mut pooled = PooledConnection::new(pool.undoer().acquire().await?);
-    pooled.mark_dirty();
+async fn begin(pool: &AtPool, settings: &str) -> Result<PooledConnection, PhaseTwoError> {
+    let mut pooled = connect(pool.undoer()).await?;
     let begin = format!(
         "{}; {}; SET CONSTRAINTS ALL DEFERRED{settings}",
         pool.begins(),

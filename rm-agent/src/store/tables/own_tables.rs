@@ -348,7 +348,14 @@ pub(in crate::store) async fn look_over_network<DB: Dialect>(
     pool: &Pool<DB>,
     text: String,
 ) -> Result<Vec<DB::Row>, sqlx::Error> {
-    let mut pooled = PooledConnection::new(pool.acquire().await?);
+    query_and_release(PooledConnection::<DB>::new(pool.acquire().await?), text).await
+}
+
+/// Like [`look_over_network`], on a connection that is already acquired.
+pub(in crate::store) async fn query_and_release<DB: Dialect>(
+    mut pooled: PooledConnection<DB>,
+    text: String,
+) -> Result<Vec<DB::Row>, sqlx::Error> {
     pooled.mark_dirty();
     let rows = answered(DB::fetch_rows(pooled.get(), text)).await;
     if matches!(rows, Ok(_) | Err(sqlx::Error::Database(_))) {

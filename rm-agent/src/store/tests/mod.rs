@@ -286,6 +286,7 @@ macro_rules! on_servers {
                 undo_is_stuck_if_a_trigger_changes_the_restored_row,
             }
             rollback {
+                any_refused_connection_is_an_outage,
                 undo_of_a_locked_row_fails_and_succeeds_on_retry,
                 exhausted_application_pool_does_not_block_a_rollback,
             }

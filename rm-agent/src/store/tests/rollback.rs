@@ -2,7 +2,13 @@
 
 use std::time::Duration;
 
-use super::{Fixture, STOCK, TestDatabase, key, registrar::Event, run, stuck, xa::Server, xid};
+use super::{
+    Fixture, STOCK, TestDatabase, key,
+    registrar::Event,
+    roll_back_as_agents_do, run, stuck,
+    xa::{SOON, Server},
+    xid,
+};
 use crate::{
     Error,
     store::{
@@ -11,6 +17,7 @@ use crate::{
             finish::{BranchKey, Ledger, LeftoverKind, PhaseTwoError, UndoPolicy},
             ledger,
         },
+        tables::fence::Fences,
     },
 };
 
@@ -353,4 +360,23 @@ pub(super) async fn exhausted_application_pool_does_not_block_a_rollback<DB: Ser
     undone.expect("phase two has its own connections");
     tx.commit().await.expect("commit");
     assert!(f.registrar.events().contains(&Event::Done(xid(2), 1)));
+}
+
+/// No list of error codes has this reason, and a statement could fail with the same code.
+pub(super) async fn any_refused_connection_is_an_outage<DB: Server>() {
+    let f = Fixture::<DB>::new("").await;
+    let (server, _) = f.url.rsplit_once('/').expect("the URL has a database");
+    let pool = f.another(&format!("{server}/is_being_restored"), |builder| builder);
+    let results = [
+        ledger::delete_undo(&pool, &[key(1)]).await.map(drop),
+        roll_back_as_agents_do(&pool, key(1), true).await,
+        Fences::open(&pool, key(1), "stock").await.map(drop),
+        pool.begin_step(SOON).await.map(drop),
+    ];
+    for result in results {
+        assert!(
+            matches!(&result, Err(PhaseTwoError::Unavailable { reason }) if reason.contains("is_being_restored")),
+            "{result:?}"
+        );
+    }
 }

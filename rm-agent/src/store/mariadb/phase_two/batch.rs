@@ -7,12 +7,13 @@ use sqlx::{AssertSqlSafe, MySql};
 
 use super::{
     super::{AtPool, builder::lock_waits, connection::PooledConnection},
-    end_undo, failure, mark_undone, phase_two_connection, rows,
+    end_undo, failure, mark_undone, rows,
 };
 use crate::{
     limits,
     store::{
         phase_two::{
+            connect,
             finish::{BranchKey, PhaseTwoError, UNDOABLE},
             joined::Joined,
             row_waits::RowWaits,
@@ -27,7 +28,7 @@ pub(super) async fn roll_back_batch(
     pool: &AtPool,
     branches: &[BranchKey],
 ) -> Result<Vec<BranchKey>, PhaseTwoError> {
-    let mut pooled = phase_two_connection(pool).await?;
+    let mut pooled = connect(pool.phase_two()).await?;
     let undone = roll_back_inside(pool, &mut pooled, branches).await;
     let (undone, end) = match undone {
         Ok((undone, commit)) if !undone.is_empty() => (undone, Ok(commit)),

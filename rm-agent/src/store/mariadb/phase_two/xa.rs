@@ -120,7 +120,7 @@ pub(crate) async fn commit_prepared(
         if commit(pool, key, &name).await? {
             return Ok(());
         }
-        let mut pooled = acquire_connection(pool).await?;
+        let mut pooled = pool.acquire_for_phase_two().await?;
         match read_state(&mut pooled, pool, key, &name).await? {
             // A prepared transaction can be missing from `XA RECOVER` briefly while its session
             // ends, so look once more.
@@ -189,7 +189,7 @@ impl BranchSearch for BranchLookup {
 
     async fn is_prepared(&mut self) -> Result<bool, PhaseTwoError> {
         is_listed(
-            &mut acquire_connection(&self.pool).await?,
+            &mut self.pool.acquire_for_phase_two().await?,
             &self.pool,
             &self.name,
         )
@@ -210,7 +210,7 @@ impl BranchSearch for BranchLookup {
 
     async fn fence_off(&mut self) -> Result<Option<i16>, PhaseTwoError> {
         fence_off(
-            &mut acquire_connection(&self.pool).await?,
+            &mut self.pool.acquire_for_phase_two().await?,
             &self.pool,
             self.key,
         )
@@ -239,12 +239,6 @@ fn held_elsewhere(name: &XaName) -> PhaseTwoError {
             limits::XA_SESSION_SILENCE
         ),
     }
-}
-
-async fn acquire_connection(pool: &AtPool) -> Result<PooledConnection, PhaseTwoError> {
-    pool.acquire_for_phase_two()
-        .await
-        .map_err(|error| failure(&error))
 }
 
 async fn names(pool: &AtPool) -> Result<&Names, PhaseTwoError> {
@@ -315,7 +309,7 @@ async fn end(
         pooled.close().await;
     }
     pool.parked().wait_for_handover(key).await;
-    let mut pooled = acquire_connection(pool).await?;
+    let mut pooled = pool.acquire_for_phase_two().await?;
     // If the preparing session did not detach the transaction, MariaDB can report a false success.
     // So check the branch's row: it is visible after a commit, and unlocked after a rollback.
     let commits = verb == "COMMIT";
@@ -493,7 +487,7 @@ pub(crate) async fn prepared(
         Err(Error::Configuration(_)) => return Ok(PreparedTransactions::default()),
         _ => self::names(pool).await?,
     };
-    let mut pooled = acquire_connection(pool).await?;
+    let mut pooled = pool.acquire_for_phase_two().await?;
     let listed = match listed(&mut pooled).await {
         // MySQL's answer to a user without XA_RECOVER_ADMIN, for whom the agent prepares nothing.
         Err(error) if error_number(&error) == Some(codes::XAER_RMERR) => Vec::new(),

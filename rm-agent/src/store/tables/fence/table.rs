@@ -37,10 +37,11 @@ impl<DB: OwnTables> Fences for AtPool<DB> {
         lock_wait: Duration,
     ) -> BoxFuture<'_, Result<FencedTransaction<DB>, PhaseTwoError>> {
         Box::pin(async move {
-            let begun = async {
-                let pooled = self.acquire_for_step().await?;
-                begin(self, pooled, self.steps(), lock_wait).await
-            };
+            let pooled = self.acquire_for_step().await;
+            let pooled = pooled.map_err(|error| PhaseTwoError::Unavailable {
+                reason: error.to_string(),
+            })?;
+            let begun = begin(self, pooled, self.steps(), lock_wait);
             begun.await.map_err(|error| match error {
                 Error::Database { source, .. } => DB::failure_of_handler(&source),
                 other => PhaseTwoError::Failed {
