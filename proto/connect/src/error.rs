@@ -48,7 +48,7 @@ impl fmt::Display for Problem {
                  takes writes. On PostgreSQL, the cause can also be a search_path that now finds \
                  another table accede_meta, or none; if so, restore the role's search_path. \
                  Otherwise point the address back, or make the former server read-only. If it is \
-                 permanently gone, restart this process",
+                 permanently gone, run the command that `accede status` gives, or restart this process",
             ),
         }
     }

@@ -99,6 +99,19 @@ impl Probe {
         self.health(None, Some(problem))
     }
 
+    /// The instance to which the address has led, as long as the former one may take writes.
+    #[must_use]
+    pub fn rival(&self) -> Option<&str> {
+        self.rival.as_deref()
+    }
+
+    /// Accepts the rival, unless the former server still responds.
+    pub fn follow_rival(&mut self) {
+        if self.session.is_none() {
+            self.rival = None;
+        }
+    }
+
     fn health(&self, place: Option<DatabasePlace>, problem: Option<Problem>) -> Health {
         let problem = self.rival.as_ref().map(|_| Problem::TwoServers).or(problem);
         Health { place, problem }

@@ -14,7 +14,8 @@ use std::{
 use accede_connect::{Health, Probe, Problem, limits::PROBE_INTERVAL};
 use accede_link::session::{BranchFrames, Session};
 use accede_proto::v1::{
-    DatabaseReport, DatabaseVerdict, Refusal, databases_client::DatabasesClient,
+    DatabaseReport, DatabaseVerdict, LockoutReport, Refusal, databases_client::DatabasesClient,
+    lockouts_client::LockoutsClient,
 };
 use parking_lot::Mutex;
 use tokio::{
@@ -33,6 +34,14 @@ use super::{
 
 /// The session's connection, and the `authorization` header for calls on it.
 type Connection = (Channel, Option<AsciiMetadataValue>);
+
+fn authorized<T>(message: T, authorization: Option<AsciiMetadataValue>) -> Request<T> {
+    let mut request = Request::new(message);
+    if let Some(value) = authorization {
+        request.metadata_mut().insert("authorization", value);
+    }
+    request
+}
 
 pub(super) struct Monitor {
     resource: Arc<Resource>,
@@ -91,6 +100,12 @@ impl Monitor {
             if has_changed && let Some(session) = &*session.borrow() {
                 session.reopen();
             }
+            if let Some(probe) = &mut probe
+                && let Some(rival) = probe.rival()
+                && timeout(NAME_QUERY_TIMEOUT, self.may_follow(rival)).await == Ok(Some(true))
+            {
+                probe.follow_rival();
+            }
         }
     }
 
@@ -142,10 +157,7 @@ impl Monitor {
         else {
             return false;
         };
-        let mut request = Request::new(report.clone());
-        if let Some(value) = authorization {
-            request.metadata_mut().insert("authorization", value);
-        }
+        let request = authorized(report.clone(), authorization);
         match DatabasesClient::new(channel).report(request).await {
             Ok(verdict) => self.follow(verdict.into_inner(), report),
             // An older coordinator does not know the call, or reserves unknown ones for operators.
@@ -161,6 +173,21 @@ impl Monitor {
             // The session meets the same trouble, and reports it.
             Err(_) => false,
         }
+    }
+
+    /// Reports a lockout, and returns whether it is lifted. An older coordinator does not answer.
+    async fn may_follow(&self, rival: &str) -> Option<bool> {
+        let (channel, authorization) = self.connection.lock().clone()?;
+        let last = self.next_report()?;
+        let report = LockoutReport {
+            resource: last.resource,
+            database_id: last.database_id,
+            address: last.place?.address,
+            rival_instance: rival.to_owned(),
+        };
+        let mut lockouts = LockoutsClient::new(channel);
+        let verdict = lockouts.report(authorized(report, authorization)).await;
+        Some(verdict.ok()?.into_inner().may_follow)
     }
 
     fn next_report(&self) -> Option<DatabaseReport> {

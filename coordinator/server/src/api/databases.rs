@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use accede_core::{Command, DatabaseId, Place, Resource, limits::MAX_TEXT_BYTES};
 use accede_proto::v1::{
-    DatabaseReport, DatabaseVerdict, Empty, MoveDatabaseRequest, Refusal,
-    databases_server::Databases, refusal::Code,
+    DatabaseReport, DatabaseVerdict, Empty, LockoutReport, LockoutVerdict, MoveDatabaseRequest,
+    Refusal, databases_server::Databases, lockouts_server::Lockouts, refusal::Code,
 };
 use tonic::{Request, Response, Status};
 
@@ -49,14 +49,48 @@ impl Databases for DatabasesService {
     }
 }
 
+#[tonic::async_trait]
+impl Lockouts for DatabasesService {
+    async fn report(
+        &self,
+        request: Request<LockoutReport>,
+    ) -> Result<Response<LockoutVerdict>, Status> {
+        let report = request.get_ref();
+        Caller::of(&request)
+            .serves(&report.resource)
+            .map_err(refused)?;
+        let may_follow = self.may_follow(report).map_err(refused)?;
+        Ok(Response::new(LockoutVerdict { may_follow }))
+    }
+}
+
+/// Reads the name and the id of the database that a report is about.
+fn database_of(resource: &str, id: &[u8]) -> Checked<(Resource, DatabaseId)> {
+    let resource = convert::resource(resource)?;
+    let database = convert::database_id(id, &resource)?;
+    let database = database.ok_or_else(|| refusal::invalid("the database id is missing"))?;
+    Ok((resource, database))
+}
+
 impl DatabasesService {
+    fn may_follow(&self, report: &LockoutReport) -> Checked<bool> {
+        let context = &*self.0;
+        names::require_leader(context)?;
+        let database = database_of(&report.resource, &report.database_id)?;
+        convert::at_most(
+            "the address (in bytes)",
+            report.address.len(),
+            MAX_TEXT_BYTES,
+        )?;
+        let state = context.state.read();
+        Ok(context.databases.judge_lockout(&state, database, report))
+    }
+
     async fn verdict(&self, report: &DatabaseReport) -> Checked<DatabaseVerdict> {
         let context = &*self.0;
         names::require_leader(context)?;
         convert::cluster(&report.cluster_id, &context.cluster)?;
-        let resource = convert::resource(&report.resource)?;
-        let database = convert::database_id(&report.database_id, &resource)?;
-        let database = database.ok_or_else(|| refusal::invalid("the database id is missing"))?;
+        let (resource, database) = database_of(&report.resource, &report.database_id)?;
         if let Some(seen) = &report.position
             && let Some(epoch) = context.databases.is_behind(context, seen)
         {

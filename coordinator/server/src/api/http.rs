@@ -7,9 +7,9 @@ use accede_proto::v1::{
     FILE_DESCRIPTORS, actions_server::ActionsServer, branches_server::BranchesServer,
     cluster_server::ClusterServer, databases_server::DatabasesServer,
     half_messages_server::HalfMessagesServer, insight_server::InsightServer,
-    keys_server::KeysServer, locks_server::LocksServer, operator_server::OperatorServer,
-    pools_server::PoolsServer, registry_server::RegistryServer, sequences_server::SequencesServer,
-    transactions_server::TransactionsServer,
+    keys_server::KeysServer, lockouts_server::LockoutsServer, locks_server::LocksServer,
+    operator_server::OperatorServer, pools_server::PoolsServer, registry_server::RegistryServer,
+    sequences_server::SequencesServer, transactions_server::TransactionsServer,
 };
 use axum::{
     Router,
@@ -77,6 +77,7 @@ pub(crate) async fn routes(
         .add_service(ActionsServer::new(ActionsService(Arc::clone(context))))
         .add_service(keys)
         .add_service(DatabasesServer::new(DatabasesService(Arc::clone(context))))
+        .add_service(LockoutsServer::new(DatabasesService(Arc::clone(context))))
         .add_service(PoolsServer::new(PoolsService(Arc::clone(context))))
         .add_service(LocksServer::new(locks.clone()))
         .add_service(SequencesServer::new(locks))

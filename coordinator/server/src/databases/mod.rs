@@ -7,7 +7,9 @@ use std::collections::{BTreeMap, HashMap};
 
 use accede_connect::limits::PROBE_INTERVAL;
 use accede_core::{DatabaseId, Epoch, Place, Resource, State, Timestamp};
-use accede_proto::v1::{DatabasePlace, DatabaseReport, LogPosition, Refusal, refusal::Code};
+use accede_proto::v1::{
+    DatabasePlace, DatabaseReport, LockoutReport, LogPosition, Refusal, refusal::Code,
+};
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep_until};
 
@@ -38,6 +40,9 @@ struct Reports {
     /// The refused instances.
     copies: BTreeMap<(DatabaseId, String), Rival>,
     orphans: BTreeMap<Resource, Orphans>,
+    /// The databases whose agents have locked themselves out, each with the time of the last report
+    /// and a warning.
+    lockouts: BTreeMap<DatabaseId, (Instant, String)>,
     server_changes: u64,
 }
 
@@ -168,6 +173,37 @@ impl Databases {
         (changed, Some(refusal))
     }
 
+    /// Returns whether an agent that is locked out may use the server to which its address now leads.
+    /// It may if an operator has moved the database there, or if that server is already accepted.
+    pub(crate) fn judge_lockout(
+        &self,
+        state: &State,
+        (resource, database): (Resource, DatabaseId),
+        report: &LockoutReport,
+    ) -> bool {
+        let Some(known) = state.place(&database) else {
+            return false;
+        };
+        let address = &report.address;
+        // A move leaves the instance open, until the first agent has reported one.
+        let is_accepted = match known.instance.is_empty() {
+            true => known.addresses.contains(address),
+            false => known.instance == report.rival_instance,
+        };
+        if is_accepted {
+            self.current().lockouts.remove(&database);
+            return true;
+        }
+        let warning = format!(
+            "agents of {resource:?} accept no branches or orders, because {address} has led to a \
+             second server or other tables while the first still took writes. Point the address \
+             back, or stop the first server and run `accede resource move {resource} {address}`"
+        );
+        let lockouts = &mut self.current().lockouts;
+        lockouts.insert(database, (clock::now(), warning));
+        false
+    }
+
     /// Waits until the last sighting of a database has expired, and returns whether none has followed.
     pub(crate) async fn falls_silent(&self, database: DatabaseId) -> bool {
         let sighting = || self.current().sightings.get(&database).copied();
@@ -205,6 +241,9 @@ impl Databases {
     fn current(&self) -> parking_lot::MutexGuard<'_, Reports> {
         let (mut reports, now) = (self.0.lock(), clock::now());
         reports.sightings.retain(|_, at| now < *at + SIGHTING_KEPT);
+        reports
+            .lockouts
+            .retain(|_, (at, _)| now < *at + SIGHTING_KEPT);
         reports
             .copies
             .retain(|_, copy| now < copy.reported + FINDING_KEPT);
@@ -247,5 +286,14 @@ pub(crate) fn warnings(context: &ServerContext) -> Vec<String> {
         .copies
         .values()
         .filter_map(|copy| copy.warning.clone());
-    rewound.into_iter().chain(orphans).chain(copies).collect()
+    let lockouts = reports
+        .lockouts
+        .values()
+        .map(|(_, warning)| warning.clone());
+    rewound
+        .into_iter()
+        .chain(orphans)
+        .chain(copies)
+        .chain(lockouts)
+        .collect()
 }

@@ -188,6 +188,45 @@ async fn held_sessions_leave_the_former_server_after_a_switchover_on_postgres() 
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn status_names_a_lockout_and_one_move_lifts_it_on_postgres() -> Result<()> {
+    let (f, mut blue) = (Processes::start().await?, primary(Kind::Postgres).await?);
+    let relay = Relay::to(blue.address()).await?;
+    let url = at_port(&blue, relay.address.port());
+    let proxies = [f.proxy_to(&url, &[]).await?, f.proxy_to(&url, &[]).await?];
+    let (xid, mut green) = open_branch(&f, &blue, &proxies[0]).await?;
+    green.promote().await?;
+    relay.point_to(green.address());
+    for proxy in &proxies {
+        until_page(&proxy.process, "readyz", "still takes writes").await?;
+    }
+    blue.crash();
+    f.decide(xid, false).await?;
+    let name = &proxies[0].database;
+    let remedy = format!("accede resource move {name} {}/", relay.address);
+    let status = async || {
+        f.accede(&["status"])
+            .await
+            .unwrap_or_else(|error| error.to_string())
+    };
+    until(async || {
+        let status = status().await;
+        ensure!(status.contains(&remedy), "{status}");
+        Ok(())
+    })
+    .await?;
+    assert_eq!(query(&green.url(), COUNT).await?, Some(99));
+
+    f.accede(&["resource", "move", name, &url]).await?;
+    for proxy in &proxies {
+        until_page(&proxy.process, "readyz", "200 ready").await?;
+    }
+    f.roll_back(xid).await?;
+    assert_eq!(query(&green.url(), COUNT).await?, Some(100));
+    assert!(!status().await.contains(&remedy));
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn search_path_that_hides_accedes_tables_is_named_as_a_cause_on_postgres() -> Result<()> {
     let (f, server) = (Processes::start().await?, primary(Kind::Postgres).await?);
     let flags = ["--mode", "held", "--commit-last"];
