@@ -54,7 +54,8 @@ struct Console {
     render_cache: live::RenderCache,
 }
 
-/// Builds the routes under `/console`. `coordinator` is the gRPC service that they call.
+/// Builds the routes under `/console`, and a redirect from `/`. `coordinator` is the gRPC service
+/// that they call.
 ///
 /// The server must refuse cross-origin requests, as `accede_server::guarded` does.
 pub fn routes<S, B>(coordinator: S, options: Options) -> Router
@@ -80,6 +81,7 @@ where
     let asset =
         |kind: &'static str, text: &'static str| get(([(header::CONTENT_TYPE, kind)], text));
     Router::new()
+        .route("/", get(Redirect::to("/console")))
         .route("/console", get(live::show))
         .route("/console/", get(Redirect::to("/console")))
         .route("/console/{*page}", get(live::show))

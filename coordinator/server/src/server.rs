@@ -221,7 +221,8 @@ impl Server {
     ///
     /// # Errors
     /// Every [`Error`] names a remedy. Nothing keeps running after an error.
-    pub async fn start(config: ServerConfig) -> Result<Self, Error> {
+    pub async fn start(mut config: ServerConfig) -> Result<Self, Error> {
+        config.console = Some(false);
         Self::start_with_console(config, |_| Router::new()).await
     }
 

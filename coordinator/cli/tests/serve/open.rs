@@ -62,3 +62,17 @@ async fn commands_and_console_name_the_client_that_began_a_transaction() -> Resu
     }
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn root_and_unknown_paths_lead_to_the_console_only_if_it_is_on() -> Result<()> {
+    for (console, path, status) in [("on", "/console", 200), ("off", "/", 404)] {
+        let fixture = Fixture::open(&["--console", console]).await?;
+        let root = reqwest::get(fixture.daemon.url()).await?;
+        assert_eq!((root.url().path(), root.status().as_u16()), (path, status));
+        let unknown = reqwest::get(fixture.daemon.url() + "/nothing").await?;
+        assert_eq!(unknown.status().as_u16(), 404);
+        let text = unknown.text().await?;
+        assert_eq!(text.contains("/console"), console == "on", "{text}");
+    }
+    Ok(())
+}

@@ -13,6 +13,7 @@ use accede_proto::v1::{
 };
 use axum::{
     Router,
+    extract::Request,
     middleware::{from_fn, from_fn_with_state},
 };
 use tonic::service::Routes;
@@ -91,9 +92,10 @@ pub(crate) async fn routes(
         ))
         .route_layer(from_fn(guard::only_grpc_or_json))
         .route_layer(from_fn(json::as_grpc));
+    let has_console = context.config.has_console();
     let all = probes::routes(context)
         .merge(grpc.reset_fallback())
-        .fallback(guard::unknown_path)
+        .fallback(move |request: Request| guard::unknown_path(request, has_console))
         .layer(from_fn_with_state(Arc::clone(context), access::check));
     Ok((all, Health::new(health).await))
 }

@@ -70,18 +70,21 @@ async fn require_grpc(request: Request, next: Next, text: &str) -> Response {
 }
 
 /// The fallback for unknown paths. A gRPC client gets a gRPC status.
-pub(crate) async fn unknown_path(request: Request) -> Response {
+pub(crate) async fn unknown_path(request: Request, has_console: bool) -> Response {
     let path = request.uri().path();
     if is_grpc(request.headers()) {
         return Status::unimplemented(format!("this coordinator has no {path}")).into_http();
     }
-    if path.starts_with("/console") {
+    if !has_console && path.starts_with("/console") {
         let text = "the console is disabled here: see the console setting, or run `accede console \
          --coordinator URL`\n";
         return (StatusCode::NOT_FOUND, text).into_response();
     }
-    let text =
-        "there is no such page: this port serves /healthz, /readyz, /leaderz, /metrics and gRPC\n";
+    let console = if has_console { "/console, " } else { "" };
+    let text = format!(
+        "there is no such page: this port serves {console}/healthz, /readyz, /leaderz, /metrics \
+         and gRPC\n"
+    );
     (StatusCode::NOT_FOUND, text).into_response()
 }
 

@@ -153,6 +153,7 @@ async fn unknown_path_returns_not_found_with_a_hint() {
         let answer = daemon.page(path).await;
         assert_eq!(status(&answer), 404, "{path}");
         assert!(answer.contains("/metrics"), "{answer}");
+        assert!(!answer.contains("/console"), "{answer}");
     }
     let answer = daemon.page("/console").await;
     assert_eq!(status(&answer), 404);
