@@ -115,6 +115,7 @@ impl Opened {
                     "ignored environment variables that are not daemon settings"
                 );
             }
+            config.callbacks()?.warn_of_mistaken_networks();
             let access = Access::watch(&config)?;
             let (listener, addr) = listen::bind(config.listen).await?;
             let ports = Port::bind_all(&config).await?;

@@ -4,7 +4,7 @@ use accede_proto::v1::{TakeLockRequest, locks_client::LocksClient};
 use accede_tests::eventually;
 use anyhow::Result;
 
-use crate::fixture::{Fixture, TIMEOUT, assert_has};
+use crate::fixture::{Fixture, TIMEOUT, assert_has, spawn};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_stuck_compensation_holds_back_earlier_steps() -> Result<()> {
@@ -78,4 +78,16 @@ async fn console_shows_that_a_held_named_lock_waits_for_its_holder_to_release_it
     assert_has(&page, &["its holder to release this named lock"]);
     assert!(!page.contains("its application"), "{page}");
     Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn callback_prefix_that_resembles_a_network_gets_a_warning_at_the_start() -> Result<()> {
+    let folder = tempfile::tempdir()?;
+    let settings = ["--saga-callbacks", "http://127.0.0.0:8000/8"];
+    let daemon = spawn(folder.path(), &settings)?.serving(TIMEOUT).await?;
+    eventually("the log has the warning", TIMEOUT, async || {
+        let log = daemon.output();
+        log.contains("/8 is read as a path").then_some(())
+    })
+    .await
 }

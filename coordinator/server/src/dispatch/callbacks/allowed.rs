@@ -123,6 +123,18 @@ impl Allowed {
         is_below_one(url, &self.strict)
     }
 
+    /// Warns of each prefix that was probably meant as a network. It stays allowed, because a path
+    /// may begin with a number.
+    pub(crate) fn warn_of_mistaken_networks(&self) {
+        for prefix in self.prefixes.iter().filter(|url| resembles_network(url)) {
+            tracing::warn!(
+                "in the saga_callbacks prefix {prefix}, {} is read as a path, not as a network; \
+                 list each host (only grpc and grpcs take networks)",
+                prefix.path()
+            );
+        }
+    }
+
     /// Whether any allowed prefix or network uses TLS.
     pub(crate) fn uses_tls(&self) -> bool {
         let mut schemes = self.prefixes.iter().map(Url::scheme);
