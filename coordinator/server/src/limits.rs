@@ -259,7 +259,7 @@ pub const DECODED_BYTES: usize = 4 * 1024 * 1024;
 /// A warning that clients can cause is logged at most this often.
 pub const WARNING_PAUSE: Duration = Duration::from_secs(10);
 /// How long before a certificate expires the status and the alerts report it.
-pub const CERTIFICATE_NOTICE: Duration = Duration::from_secs(14 * 24 * 3600);
+pub const CERTIFICATE_NOTICE: Duration = accede_connect::limits::CERTIFICATE_NOTICE;
 /// Maximum number of open streams on one connection. hyper's default of 200 is too low for clients
 /// that make unary calls.
 pub const STREAMS: u32 = 16_384;

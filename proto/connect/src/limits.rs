@@ -21,3 +21,6 @@ pub const PROBE_LOGIN_TIMEOUT: Duration = Duration::from_secs(8);
 /// How long an idle connection may take to respond before it is replaced. When an address moves to
 /// another server, the old connections go silent instead of closing.
 pub const PING_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// How long before a listener's certificate expires the warnings begin.
+pub const CERTIFICATE_NOTICE: Duration = Duration::from_secs(14 * 24 * 3600);

@@ -9,17 +9,20 @@ use std::{
     time::Duration,
 };
 
-use accede_connect::certificate::{self, WatchedFiles, read_text};
+use accede_connect::{
+    certificate::{self, WatchedFiles, read_text},
+    limits::CERTIFICATE_NOTICE,
+};
 use parking_lot::RwLock;
 use rustls::{
     crypto::ring,
-    pki_types::{PrivateKeyDer, UnixTime},
+    pki_types::PrivateKeyDer,
     server::{ClientHello, ResolvesServerCert},
     sign::CertifiedKey,
 };
 use tokio_rustls::TlsAcceptor;
 
-use crate::Error;
+use crate::{Error, clock};
 
 /// The files of a certificate and its key.
 type Files = (PathBuf, PathBuf);
@@ -79,6 +82,15 @@ impl OwnCertificate {
         expiry(&self.current.read()).unwrap_or_default()
     }
 
+    /// Says that the certificate has expired or expires soon, if so.
+    fn warning(&self) -> Option<&'static str> {
+        let end = expiry(&self.current.read())?;
+        match end.checked_sub(clock::wall()) {
+            None => Some("has expired, so clients that verify it cannot connect"),
+            Some(left) => (left < CERTIFICATE_NOTICE).then_some("expires soon"),
+        }
+    }
+
     pub(crate) fn has_reload_failed(&self) -> bool {
         self.has_reload_failed.load(Relaxed)
     }
@@ -104,14 +116,25 @@ fn load((chain, key): &Files) -> Result<CertifiedKey, String> {
 }
 
 async fn reload(own: Weak<OwnCertificate>, files: Files, mut watched: WatchedFiles) {
+    let mut warned = None;
     loop {
+        let warning = own.upgrade().and_then(|own| own.warning());
+        if warning != warned
+            && let Some(warning) = warning
+        {
+            tracing::warn!(
+                "--tls-certificate {} {warning}; renew it",
+                files.0.display()
+            );
+        }
+        warned = warning;
         let have_changed = watched.have_changed().await;
         let Some(own) = own.upgrade() else { return };
         if !have_changed {
             continue;
         }
         let loaded = load(&files).and_then(|key| match expiry(&key) {
-            Some(end) if end.as_secs() < UnixTime::now().as_secs() => Err(format!(
+            Some(end) if end < clock::wall() => Err(format!(
                 "--tls-certificate {} has expired",
                 files.0.display()
             )),

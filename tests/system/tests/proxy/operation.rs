@@ -182,3 +182,26 @@ async fn changed_certificate_is_shown_without_a_restart() -> Result<()> {
     assert!(expiry.context("no metric")?.parse::<f64>()? > 1e9);
     Ok(())
 }
+
+#[tokio::test]
+async fn expired_certificate_is_reported_in_the_log_and_the_metrics() -> Result<()> {
+    let f = Fixture::new().await?;
+    let mut expired = rcgen::CertificateParams::new(["localhost".to_owned()])?;
+    expired.not_after = rcgen::date_time_ymd(2020, 2, 2);
+    let secret = rcgen::KeyPair::generate()?;
+    let path = |name: &str| f.home.path().join(name).display().to_string();
+    let (certificate, key) = (path("expired.pem"), path("expired.key"));
+    std::fs::write(&certificate, expired.self_signed(&secret)?.pem())?;
+    std::fs::write(&key, secret.serialize_pem())?;
+    let proxy = f
+        .proxy(&["--tls-certificate", &certificate, "--tls-key", &key])
+        .await?;
+    let expiry = "\naccede_certificate_expiry_timestamp_seconds 1580601600";
+    until_page(&proxy.process, "metrics", expiry).await?;
+    until(async || {
+        let log = proxy.process.output();
+        ensure!(log.contains("expired.pem has expired"), "{log}");
+        Ok(())
+    })
+    .await
+}
