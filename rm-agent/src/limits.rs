@@ -423,3 +423,7 @@ pub(crate) const MIN_LEASE_TERM: Duration = Duration::from_millis(300);
 
 /// Longest term of a lease in a database.
 pub(crate) const MAX_LEASE_TERM: Duration = Duration::from_secs(24 * 3600);
+
+/// How long a proxy's readiness check waits to learn whether the capture is still installed. It is
+/// below the time limit of `/readyz`, so that a busy pool does not look like an outage.
+pub(crate) const CAPTURE_RECHECK_TIMEOUT: Duration = Duration::from_secs(1);

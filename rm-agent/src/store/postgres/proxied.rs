@@ -32,6 +32,7 @@ use super::{
 use crate::{
     context::Kind,
     error::{Error, failed_while},
+    limits::CAPTURE_RECHECK_TIMEOUT,
     store::{reads::Snapshot, transaction::watch::Watch, xa::Ending},
 };
 
@@ -205,21 +206,39 @@ impl Proxied {
         }
     }
 
-    /// Checks that the database is set up for this mode. Only the first success queries the
-    /// database.
+    /// Checks that the database is set up for this mode. After the first success, only AT queries
+    /// the database again, because the capture can be dropped at any time.
     ///
     /// # Errors
     /// [`Error::Configuration`] or [`Error::PreparedOff`] if it is not.
     pub async fn check(&self) -> Result<(), Error> {
-        self.facts().await.map(drop)
+        if self.mode != Mode::At || !self.facts.initialized() {
+            return self.facts().await.map(drop);
+        }
+        match timeout(CAPTURE_RECHECK_TIMEOUT, self.read_facts()).await {
+            Ok(Ok((_, Some(missing)))) => Err(Error::Configuration(missing)),
+            // An outage is left to the live check, which has a connection of its own.
+            _ => Ok(()),
+        }
+    }
+
+    /// Returns the facts, and what the database lacks for AT.
+    async fn read_facts(&self) -> Result<(Facts, Option<String>), Error> {
+        let row = sqlx::raw_sql(FACTS).fetch_one(self.pool.phase_two()).await;
+        let (schema, role, has_shortcut, missing) = row
+            .and_then(|row| <(_, _, _, _)>::from_row(&row))
+            .map_err(Error::database("checking the database"))?;
+        let facts = Facts {
+            schema,
+            role,
+            has_shortcut,
+        };
+        Ok((facts, missing))
     }
 
     async fn facts(&self) -> Result<&Facts, Error> {
         let read = async || {
-            let row = sqlx::raw_sql(FACTS).fetch_one(self.pool.phase_two()).await;
-            let (schema, role, has_shortcut, missing): (_, _, _, Option<String>) = row
-                .and_then(|row| <(_, _, _, _)>::from_row(&row))
-                .map_err(Error::database("checking the database"))?;
+            let (facts, missing) = self.read_facts().await?;
             match (self.mode, missing) {
                 (Mode::At, Some(missing)) => return Err(Error::Configuration(missing)),
                 (Mode::At, None) => {
@@ -230,11 +249,7 @@ impl Proxied {
                 }
                 (Mode::Xa, _) => self.pool.xa_known().check(&self.pool).await?,
             }
-            Ok(Facts {
-                schema,
-                role,
-                has_shortcut,
-            })
+            Ok(facts)
         };
         self.facts.get_or_try_init(read).await
     }

@@ -205,3 +205,15 @@ async fn expired_certificate_is_reported_in_the_log_and_the_metrics() -> Result<
     })
     .await
 }
+
+#[tokio::test]
+async fn running_proxy_is_unready_while_the_capture_is_missing() -> Result<()> {
+    let f = Fixture::new().await?;
+    let proxy = f.proxy(&[]).await?;
+    let mut direct = f.client().await?;
+    direct.ok(&["DROP SCHEMA accede_capture CASCADE"]).await?;
+    until_page(&proxy.process, "readyz", "accede schema capture").await?;
+    until_page(&proxy.process, "metrics", "\naccede_proxy_ready 0").await?;
+    schema::capture(&f.url, &["visits".to_owned()]).await?;
+    until_page(&proxy.process, "readyz", "200 ready\n").await
+}
