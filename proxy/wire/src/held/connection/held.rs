@@ -148,7 +148,11 @@ impl<H: Host> Connection<'_, H> {
             if branch.server.major_version() >= 17 {
                 self.send_command(&format!("SET {TRANSACTION_TIMEOUT} = 0"), Effect::None);
             }
-            self.send_own(format!("SET {IDLE_TIMEOUT} = {}", left.as_millis()));
+            // With SET, `pg_stat_statements` would get an entry for each value.
+            self.send_own(format!(
+                "SELECT pg_catalog.set_config('{IDLE_TIMEOUT}', '{}', false)",
+                left.as_millis()
+            ));
         }
     }
 

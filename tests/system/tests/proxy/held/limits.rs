@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use accede_proto::{Xid, v1::Status};
+use accede_test_servers::postgres::Postgres;
 use anyhow::{Context as _, Result};
 use rustix::process::Signal;
 
@@ -116,6 +117,27 @@ async fn database_ends_the_held_session_of_a_paused_proxy() -> Result<()> {
     commit.await??;
     assert_eq!(s.f.ended(xid).await?, Status::RolledBack);
     assert_eq!(client.run("SELECT 1").await?, "error 40000, idle");
+    Ok(())
+}
+
+#[tokio::test]
+async fn deadlines_do_not_flood_pg_stat_statements() -> Result<()> {
+    let server = Postgres::start_unmanaged(
+        "-c max_prepared_transactions=5 -c shared_preload_libraries=pg_stat_statements",
+    );
+    let database = Database::on(&server, "service").await?;
+    let s = Service::on(database, &["--max-hold", "10m"]).await?;
+    for seconds in [100, 200, 300] {
+        let xid = s.f.begin_for(Duration::from_secs(seconds)).await?;
+        s.lock_row(xid).await?;
+        s.f.roll_back(xid).await?;
+    }
+    let mut admin = s.database.client_as("postgres", "").await?;
+    admin.ok(&["CREATE EXTENSION pg_stat_statements"]).await?;
+    let entries =
+        "SELECT count(*) FROM pg_stat_statements WHERE query LIKE '%idle_in_transaction%'";
+    let entries = s.f.number(entries).await?;
+    assert!(entries <= 1, "{entries} entries");
     Ok(())
 }
 
