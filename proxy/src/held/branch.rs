@@ -256,6 +256,12 @@ impl Task<'_> {
         if error.is_fatal() {
             return Vote::Unknown(reason(&error));
         }
+        if let Some(why) = refusal_by_fence(&error) {
+            return Vote::No {
+                why: why.to_owned(),
+                is_retryable: false,
+            };
+        }
         let advice = match error.code() {
             codes::FEATURE_NOT_SUPPORTED => "; start this database's proxy with --commit-last",
             codes::NOT_IN_PREREQUISITE_STATE | codes::OUT_OF_MEMORY => {
@@ -304,6 +310,21 @@ impl Task<'_> {
             () = link::close(pipe) => {}
             _ = timeout(COMMIT_WAIT, cancel) => {}
         }
+    }
+}
+
+/// Explains an error of the fence row, whose constraints stop a commit that comes too late.
+fn refusal_by_fence(error: &ErrorResponse) -> Option<&'static str> {
+    match (error.field(b't')?, error.code()) {
+        ("accede_fence", codes::NOT_NULL_VIOLATION) => Some(
+            "the held session missed its commit deadline and was rolled back; find out what \
+             delays the commit, or raise the transaction's timeout",
+        ),
+        ("accede_fence", codes::UNIQUE_VIOLATION) => Some(
+            "the global transaction was rolled back in this database before the held session \
+             committed; retry the global transaction",
+        ),
+        _ => None,
     }
 }
 

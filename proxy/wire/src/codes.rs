@@ -187,6 +187,9 @@ pub const ADMIN_SHUTDOWN: &str = "57P01";
 
 // The manual omits the codes below, which mean the same as on a direct connection.
 
+/// A write has violated a NOT NULL constraint.
+pub const NOT_NULL_VIOLATION: &str = "23502";
+
 /// A write has violated a unique constraint.
 pub const UNIQUE_VIOLATION: &str = "23505";
 

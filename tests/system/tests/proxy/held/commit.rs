@@ -101,3 +101,23 @@ async fn database_that_commits_last_can_still_roll_the_others_back() -> Result<(
         .until_metric("held_total{result=\"committed\"} 1")
         .await
 }
+
+#[tokio::test]
+async fn commit_that_misses_its_deadline_gives_that_as_the_reason() -> Result<()> {
+    // After the deadline, the fence row's time is NULL. A real delay would race with the
+    // coordinator's timeout. Only the held session sees a row in `t`.
+    const BE_LATE: &str = "CREATE FUNCTION be_late() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN
+            IF EXISTS (SELECT FROM t) THEN NEW.created := NULL; END IF;
+            RETURN NEW;
+        END $$;
+        CREATE TRIGGER be_late BEFORE INSERT ON accede_fence FOR EACH ROW EXECUTE FUNCTION be_late()";
+    let mut s = Service::new(&[]).await?;
+    s.direct.ok(&[BE_LATE]).await?;
+    let xid = s.f.begin().await?;
+    s.proxy.app_in(xid).await?.ok(&["SELECT put(1)"]).await?;
+    assert_eq!(s.f.commit(xid).await?, Status::RolledBack);
+    let reason = s.f.outcome(xid).await?.reason.unwrap_or_default().detail;
+    assert!(reason.contains("missed its commit deadline"), "{reason}");
+    assert_eq!(s.direct.ids().await?, "{}");
+    Ok(())
+}
