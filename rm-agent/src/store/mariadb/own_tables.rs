@@ -153,13 +153,18 @@ impl OwnTables for MySql {
     /// Looks for older statements in the server's process list. Statements of other users are
     /// visible only with the PROCESS privilege. A replica's connection is ignored, because it looks
     /// like one endless command: `Binlog Dump`, or `Binlog Dump GTID` on MySQL with GTIDs.
+    ///
+    /// So are the threads with which this server replicates from another. MySQL may list them under
+    /// an account instead of `system user`, so their command and their idle state count too.
     fn no_older_transaction_sql(column: &str) -> String {
         format!(
             "{column} < {NOW} - INTERVAL
                (SELECT /*M!COALESCE(MAX(p.TIME_MS), 0) * 1000 FROM information_schema.PROCESSLIST p*/
                   /*!80000 COALESCE(MAX(p.TIME) + 1, 0) * 1000000 FROM performance_schema.processlist p*/
                 WHERE p.ID <> CONNECTION_ID()
-                  AND p.COMMAND NOT IN ('Sleep', 'Daemon')
+                  AND p.COMMAND NOT IN ('Sleep', 'Daemon', 'Connect')
+                  AND COALESCE(p.USER, '') <> 'system user'
+                  AND COALESCE(p.STATE, '') NOT LIKE '% has read all relay log%'
                   AND p.COMMAND NOT LIKE 'Binlog Dump%') MICROSECOND"
         )
     }

@@ -29,7 +29,7 @@ async fn only_mysql_needs_the_performance_schema() {
 }
 
 #[tokio::test]
-async fn connected_replica_does_not_block_the_purge_of_finished_undo_log_rows() {
+async fn replication_does_not_block_the_purge_of_finished_undo_log_rows_on_either_server() {
     let (options, follow, command) = if server::is_mysql() {
         (
             "--gtid-mode=ON --enforce-gtid-consistency=ON",
@@ -61,6 +61,25 @@ async fn connected_replica_does_not_block_the_purge_of_finished_undo_log_rows() 
         f.number(&replicas).await == 1
     })
     .await;
+    marker_is_purged(&f).await;
+
+    // The source's changes so far are skipped, so that the applier runs and stays idle.
+    let filter = if server::is_mysql() {
+        "CHANGE REPLICATION FILTER REPLICATE_WILD_IGNORE_TABLE = ('%.%')"
+    } else {
+        "SET GLOBAL replicate_wild_ignore_table = '%.%'"
+    };
+    let apply = format!("STOP REPLICA; {filter}; START REPLICA");
+    let started = sqlx::raw_sql(AssertSqlSafe(apply)).execute(&mut admin);
+    started.await.expect("started");
+    let f = Fixture::at(url, "", |builder| builder).await;
+    let idle = "SELECT COUNT(*) FROM information_schema.PROCESSLIST \
+                WHERE STATE LIKE '% has read all relay log%'";
+    eventually("the applier is idle", async || f.number(idle).await == 1).await;
+    marker_is_purged(&f).await;
+}
+
+async fn marker_is_purged(f: &Fixture) {
     let key = BranchKey {
         xid: xid(1),
         branch: 1,
