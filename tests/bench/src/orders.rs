@@ -54,6 +54,7 @@ Seata listens on all addresses, so a run that includes it uses a network namespa
 Examples:
   ./dev bench orders --way plain,at --place loopback,cloud
   ./dev bench orders --way held,at-proxy --workload order,five-commits --rates 10 --seconds 3 --rounds 5
+  ./dev bench orders --way at --rows hot --declined 10
   ./dev bench orders --workload order,new-order --rows uniform,hot --warm-up 180 --json > orders.json
   ./dev bench chart orders.json > orders.svg";
 
@@ -73,6 +74,10 @@ pub(crate) struct Options {
     /// How orders are spread over the rows.
     #[arg(long, value_delimiter = ',', default_value = "uniform")]
     rows: Vec<Rows>,
+    /// Percentage of orders whose payment is declined, after their other branches have committed.
+    #[arg(long, default_value_t = 0, value_name = "PERCENT",
+          value_parser = clap::value_parser!(u32).range(0..100))]
+    declined: u32,
     /// Orders per second.
     #[arg(long, value_delimiter = ',', default_values_t = [25, 50, 100, 200, 400, 800],
           value_parser = clap::value_parser!(u32).range(1..=100_000))]
@@ -197,6 +202,7 @@ async fn ramp_up_rate(
             let load = Load {
                 workload: case.workload,
                 rows: case.rows,
+                declined: options.declined,
                 rate,
                 time,
                 seed,

@@ -66,6 +66,18 @@ fn variants_in_rust_behind_the_proxy_keep_the_books_with_five_commits_per_servic
 }
 
 #[test]
+fn variants_in_rust_keep_the_books_with_declined_orders() {
+    let arguments = "orders --json --way at --rows hot --declined 10 --rates 20 --seconds 1";
+    let json = bench(&arguments.split(' ').collect::<Vec<_>>());
+    let report: Value = serde_json::from_str(&json).expect("JSON");
+    let rows = report["rows"].as_array().expect("rows");
+    assert_eq!(rows.len(), 2, "{report}");
+    for row in rows {
+        assert_eq!(row["points"][0]["invalid_orders"], 2, "{row}");
+    }
+}
+
+#[test]
 fn variants_in_java_keep_stock_and_money_consistent() {
     measure("seata,seata-on-accede", 3);
 }

@@ -103,8 +103,10 @@ impl Totals {
 #[derive(Default)]
 pub(super) struct Responses {
     pub(super) committed: Vec<i64>,
-    /// Orders that were rolled back because their product does not exist.
+    /// Orders that were rolled back because their product or account does not exist.
     pub(super) invalid: Vec<i64>,
+    /// The orders that were meant to fail after they had taken their stock, whatever the response.
+    pub(super) declined: Vec<i64>,
     /// Orders that were rolled back for any other reason.
     pub(super) refused: Vec<i64>,
     pub(super) unknown: Vec<i64>,
@@ -130,6 +132,7 @@ impl Books {
             invalid,
             refused,
             unknown,
+            declined: _,
         } = responses;
         let ids = [committed, invalid, refused, unknown]
             .map(Vec::as_slice)
@@ -166,8 +169,10 @@ impl Books {
             Workload::Order | Workload::ReadFirst | Workload::FiveCommits => 0,
             Workload::NewOrder => self.saved.len() as i64,
         };
+        let has_taken_stock = |id| ids.contains(id) || responses.declined.contains(id);
+        let taken = self.saved.iter().filter(|(id, ..)| has_taken_stock(id));
         let expected = Totals {
-            stock: self.before.stock - saved.iter().map(|&(_, _, pieces)| pieces).sum::<i64>(),
+            stock: self.before.stock - taken.map(|&(_, _, pieces)| pieces).sum::<i64>(),
             counted: self.before.counted + counted,
             money: self.before.money - saved.iter().map(|&(_, cents, _)| cents).sum::<i64>(),
         };

@@ -175,7 +175,7 @@ async fn offer(
                     .map_or_else(|(status, _)| status, |()| StatusCode::OK),
                 Err(_) => REFUSED,
             };
-            (order.id, order.is_invalid, status, clock::now() - due)
+            (order, status, clock::now() - due)
         }
     };
     let runtime = Handle::current();
@@ -191,13 +191,15 @@ async fn offer(
         .await
         .context("the load generator panicked")?;
     let (mut responses, mut times) = (Responses::default(), Vec::new());
-    for (id, is_invalid, status, time) in try_join_all(sent).await? {
+    for (order, status, time) in try_join_all(sent).await? {
+        let id = order.id;
+        responses.declined.extend(order.is_declined.then_some(id));
         match status {
             StatusCode::OK => {
                 responses.committed.push(id);
                 times.push(time);
             }
-            INVALID if is_invalid => responses.invalid.push(id),
+            INVALID if order.is_invalid => responses.invalid.push(id),
             INVALID | REFUSED => responses.refused.push(id),
             _ => responses.unknown.push(id),
         }

@@ -65,10 +65,13 @@ pub(super) enum Rows {
 pub(super) struct Order {
     pub(super) id: i64,
     pub(super) calls: Vec<Call>,
-    /// Whether the order includes a product that does not exist, and so fails after its first
-    /// branch has committed.
+    /// Whether the order names a product or an account that does not exist, and so fails after its
+    /// first branch has committed.
     #[serde(skip)]
     pub(super) is_invalid: bool,
+    /// Whether it fails only in its last branch, the payment.
+    #[serde(skip)]
+    pub(super) is_declined: bool,
 }
 
 /// A call to one service.
@@ -200,6 +203,16 @@ impl Order {
             id,
             calls,
             is_invalid,
+            is_declined: false,
+        }
+    }
+
+    /// Charges an account that does not exist, unless the order fails anyway.
+    fn decline(&mut self) {
+        self.is_declined = !std::mem::replace(&mut self.is_invalid, true);
+        let statements = self.calls.iter_mut().flat_map(|call| &mut call.statements);
+        for debit in statements.filter(|statement| statement.sql == Sql::Debit as usize) {
+            debit.values[1] = ROWS + 1;
         }
     }
 }
@@ -209,6 +222,8 @@ impl Order {
 pub(super) struct Load {
     pub(super) workload: Workload,
     pub(super) rows: Rows,
+    /// The percentage of orders that are declined.
+    pub(super) declined: u32,
     pub(super) rate: u32,
     pub(super) time: Duration,
     pub(super) seed: u32,
@@ -225,10 +240,13 @@ impl Load {
             .collect();
         times.sort_unstable();
         let order = |(index, due)| {
-            (
-                due,
-                Order::new(id(), index, self.workload, self.rows, &mut random),
-            )
+            let mut order = Order::new(id(), index, self.workload, self.rows, &mut random);
+            // This spreads them evenly, and leaves the other orders as they are.
+            let declined = self.declined as usize;
+            if index * declined % 100 < declined {
+                order.decline();
+            }
+            (due, order)
         };
         times.into_iter().enumerate().map(order).collect()
     }
