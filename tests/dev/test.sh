@@ -112,7 +112,8 @@ read_test_arguments() {
     if [ ${#words[@]} -gt 0 ]; then
         [[ -v needs[${words[0]//[^a-z]/-}] ]] ||
             wrong_use "unknown area ${words[0]}; $(areas_with "${words[0]}")"
-        if [[ ${words[1]:-} =~ ^[^:\ ]+:[^:\ ]+$ ]] && [ -d "${words[1]%:*}" ]; then
+        # With --slow, such a word may also be part of a step's name.
+        if [[ ${words[1]:-} =~ ^[^:\ ]+:[^:\ ]+$ && ($scope != slow || -d ${words[1]%:*}) ]]; then
             only_executable=${words[1]} words=("${words[0]}" "${words[@]:2}")
         fi
         [ ${#words[@]} -le 2 ] || wrong_use 'test accepts at most one area, one executable as DIR:TARGET and one filter'
