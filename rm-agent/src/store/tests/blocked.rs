@@ -149,9 +149,7 @@ pub(super) async fn every_call_that_waits_for_a_connection_is_reported_as_blocke
     for (id, call) in (2..).map(xid).zip(calls) {
         let busy = f.pool.plain().acquire().await.expect("the only connection");
         let told = async {
-            while !f.registrar.take_all_events().contains(&Event::Blocked(id)) {
-                f.registrar.waiting.notified().await;
-            }
+            f.registrar.until_blocked(id).await;
             drop(busy);
         };
         let both = async { tokio::join!(inside(id, call), told) };

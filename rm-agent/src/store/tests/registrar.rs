@@ -91,6 +91,13 @@ impl TestRegistrar {
         std::mem::take(&mut self.events.lock())
     }
 
+    /// Waits until this transaction is reported as blocked. On a busy machine, others may be too.
+    pub(crate) async fn until_blocked(&self, xid: Xid) {
+        while !self.events.lock().contains(&Event::Blocked(xid)) {
+            self.waiting.notified().await;
+        }
+    }
+
     pub(crate) fn last(&self) -> Option<Registration> {
         self.last.lock().clone()
     }

@@ -1,6 +1,6 @@
 //! Tests a branch up to its local commit.
 
-use super::{Fixture, registrar::Event, xid};
+use super::{Fixture, xid};
 
 const STOCK: &str = "
 CREATE TABLE stock (product INTEGER PRIMARY KEY, count INT NOT NULL, code TEXT UNIQUE COLLATE NOCASE);
@@ -18,7 +18,7 @@ async fn second_branch_waits_for_write_lock_until_first_commits() {
         .expect("a read takes the write lock too");
     let second = f.branch(xid(2), &["UPDATE stock SET count = 7 WHERE product = 1"]);
     let finish_first = async {
-        f.registrar.waiting.notified().await;
+        f.registrar.until_blocked(xid(2)).await;
         sqlx::query("UPDATE stock SET count = 5 WHERE product = 3")
             .execute(&mut first)
             .await
@@ -27,9 +27,6 @@ async fn second_branch_waits_for_write_lock_until_first_commits() {
     };
     let (second, ()) = tokio::join!(second, finish_first);
     second.expect("the second branch gets the write lock");
-    assert!(
-        f.registrar
-            .take_all_events()
-            .contains(&Event::Blocked(xid(2)))
-    );
+    let counts = f.numbers("SELECT count FROM stock ORDER BY product").await;
+    assert_eq!(counts, [7, 20, 5]);
 }
