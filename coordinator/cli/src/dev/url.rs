@@ -10,6 +10,10 @@ use crate::{failure::Failure, proxy::check_scheme};
 /// The options that say where the server is.
 const PLACE: [&str; 4] = ["host", "hostaddr", "port", "socket"];
 
+/// The options that decide how the connection is protected, in lower case and without `-` and `_`.
+const TLS: &str = "sslmode sslrootcert sslca sslcert sslkey sslaccept sslnegotiation ssl tls usessl \
+    requiressl verifyservercertificate channelbinding";
+
 /// A database's URL. It may hold a password, so it has no `Debug` or `Display`.
 #[derive(Clone)]
 pub(super) struct DatabaseUrl {
@@ -70,7 +74,6 @@ impl DatabaseUrl {
     pub(super) fn through(&self, proxy: std::net::SocketAddr) -> Self {
         let mut url = self.with_options(|name, option| match name {
             "sslmode" if self.kind == Kind::Postgres => Some("sslmode=disable".to_owned()),
-            "channel_binding" => None,
             _ => (!PLACE.contains(&name) && !is_about_tls(name)).then(|| option.to_owned()),
         });
         // These fail only for URLs such as mailto:, which have no authority.
@@ -113,8 +116,7 @@ impl DatabaseUrl {
 
 fn is_about_tls(option: &str) -> bool {
     let name = option.to_ascii_lowercase().replace(['-', '_'], "");
-    ["sslmode", "sslrootcert", "sslca", "sslcert", "sslkey"].contains(&name.as_str())
-        || option.starts_with("ssl-")
+    TLS.split(' ').any(|known| known == name) || option.starts_with("ssl-")
 }
 
 #[cfg(test)]
@@ -127,6 +129,17 @@ mod tests {
             let given = format!("mysql://app@db/shop?{name}=REQUIRED");
             let url = DatabaseUrl::parse(&given).expect("valid");
             assert_eq!(url.own("shop"), given);
+        }
+    }
+
+    #[test]
+    fn demand_for_tls_applies_to_the_server_but_not_to_the_proxy() {
+        for option in ["useSSL=true", "sslaccept=strict", "channel_binding=require"] {
+            let given = format!("mysql://app@db/shop?{option}");
+            let url = DatabaseUrl::parse(&given).expect("valid");
+            assert_eq!(url.own("shop"), given);
+            let through = url.through(([127, 0, 0, 1], 6543).into());
+            assert_eq!(through.with_password(), "mysql://app@127.0.0.1:6543/shop");
         }
     }
 

@@ -55,8 +55,11 @@ fn malformed_url_is_refused_without_its_password() {
         ("postgres://u%3Ahunter2@h/d", "colon"),
         ("postgres://u:hunter2@a,b/d", "several hosts"),
         ("postgres://u:hunter2@h/d?sslmode=yes", "ssl"),
-        ("mysql://u:hunter2@h/d?tls=true", "option tls"),
-        ("mysql://u:hunter2@h/d?useSSL=true", "option useSSL"),
+        ("mysql://u:hunter2@h/d?tls=custom", "option tls"),
+        (
+            "mysql://u:hunter2@h/d?useSSL=true&sslMode=DISABLED",
+            "option useSSL",
+        ),
         ("mysql://u:hunter2@h/d?ssl-ca=/missing", "/missing"),
         ("jdbc:mysql://h/d?user=u&password=hunter2", "JDBC"),
         ("mysql://u:hunter2@h", "no database"),

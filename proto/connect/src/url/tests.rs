@@ -39,16 +39,63 @@ fn tls_options_mean_what_they_mean_to_the_servers_own_clients() {
 }
 
 #[test]
+fn options_of_other_drivers_raise_the_mode_as_far_as_they_demand() {
+    for (scheme, query, mode) in [
+        (
+            "postgres",
+            "sslmode=require&channel_binding=require",
+            VerifyFull,
+        ),
+        ("postgres", "channel_binding=require", VerifyFull),
+        (
+            "postgres",
+            "sslmode=require&channel_binding=prefer",
+            Require,
+        ),
+        ("postgres", "ssl=true", Require),
+        ("postgres", "ssl=true&sslrootcert=-----BEGIN", VerifyCa),
+        ("postgres", "ssl=true&sslrootcert=system", VerifyFull),
+        ("mysql", "sslaccept=strict", VerifyFull),
+        ("mysql", r#"ssl={"rejectUnauthorized":true}"#, VerifyFull),
+        ("mysql", "ssl={%22rejectUnauthorized%22:%20false}", Require),
+        ("mysql", "useSSL=true&requireSSL=false", Require),
+        ("mysql", "useSSL=true&sslMode=PREFERRED", Require),
+        ("mysql", "useSSL=true&sslMode=VERIFY_IDENTITY", VerifyFull),
+        (
+            "mysql",
+            "requireSSL=true&verifyServerCertificate=false",
+            Require,
+        ),
+        (
+            "mysql",
+            "useSSL=true&verifyServerCertificate=true",
+            VerifyCa,
+        ),
+        ("mysql", "requireSSL=true&tls=true", VerifyFull),
+        ("mysql", "tls=true&sslmode=required", Require),
+    ] {
+        let url = parse(&format!("{scheme}://h/d?{query}"), &[]).expect(query);
+        assert_eq!(url.tls_mode(), mode, "{query}");
+    }
+    let url = parse("postgres://h/d", &[("PGCHANNELBINDING", "require")]).unwrap();
+    let login = crate::Login::<PgConnectOptions>::to(&url).unwrap();
+    assert!(matches!(
+        login.options.get_ssl_mode(),
+        sqlx::postgres::PgSslMode::VerifyFull
+    ));
+}
+
+#[test]
 fn demand_for_security_that_cannot_be_met_is_refused() {
     for (query, named) in [
         ("service=shop", "option service"),
-        ("ssl=true", "option ssl;"),
+        ("ssl=true&sslmode=disable", "option ssl demands TLS"),
+        (r#"ssl={"ca":"ca.pem"}"#, "option ssl;"),
         ("password=a&Xtls9=b", "option number 2;"),
         ("password=a&sslmode=require&sslcrl=f", "option number 3;"),
         ("sslmode=", "sslmode is unknown"),
-        ("sslmode=require&channel_binding=require", "channel_binding"),
-        ("sslmode=require&sslaccept=strict", "sslaccept"),
-        ("verifyServerCertificate=true", "verifyServerCertificate"),
+        ("sslmode=allow&channel_binding=require", "channel_binding"),
+        ("sslmode=verify-full&gssencmode=require", "gssencmode"),
         (
             "ssl_min_protocol_version=TLSv1.3",
             "ssl_min_protocol_version",

@@ -76,7 +76,6 @@ impl Tls {
                         .to_owned(),
                 );
             }
-            (Some(TlsMode::Require), Some(_)) => TlsMode::VerifyCa,
             (None, Some(_)) if kind == Kind::MySql => TlsMode::VerifyCa,
             (asked, _) => asked.unwrap_or(TlsMode::Prefer),
         };
@@ -86,12 +85,9 @@ impl Tls {
             // The mode overrides that of a service file, which is not read.
             options.take("service");
         }
-        for (option, Given { name, value }) in &options.security {
-            if !is_met(option, &value.to_ascii_lowercase(), mode) {
-                return Err(format!(
-                    "it has the unsupported option {name}; remove it, and {HOW_TO_USE_TLS}"
-                ));
-            }
+        mode = meet_demands(options, mode)?;
+        if mode == TlsMode::Require && authorities.is_some() {
+            mode = TlsMode::VerifyCa;
         }
         if kind == Kind::Postgres && target.socket.is_some() {
             mode = TlsMode::Disable;
@@ -122,12 +118,45 @@ fn mode(name: &str) -> Result<TlsMode, String> {
     })
 }
 
+/// Raises the mode as far as other drivers' options demand, because providers put them in their URLs.
+fn meet_demands(options: &Options, mode: TlsMode) -> Result<TlsMode, String> {
+    let mut raised = mode;
+    for (option, Given { name, value }) in &options.security {
+        let value = value.to_ascii_lowercase().replace(['"', ' '], "");
+        if is_met(option, &value, mode) {
+            continue;
+        }
+        let mut stricter = [TlsMode::Require, TlsMode::VerifyCa, TlsMode::VerifyFull].into_iter();
+        let Some(needed) = stricter.find(|&candidate| is_met(option, &value, candidate)) else {
+            return Err(format!(
+                "it has the unsupported option {name}; remove it, and {HOW_TO_USE_TLS}"
+            ));
+        };
+        if mode == TlsMode::Disable {
+            return Err(format!(
+                "the option {name} demands TLS, but sslmode turns TLS off; remove one of them"
+            ));
+        }
+        raised = raised.max(match option.as_str() {
+            // Go's driver, whose option this is, verifies the certificate and the host.
+            "tls" => TlsMode::VerifyFull,
+            _ => needed,
+        });
+    }
+    Ok(raised)
+}
+
 /// Whether a connection in this mode is as safe as another driver's option demands. Drivers disagree
-/// on how much `ssl=true` verifies, so it never chooses the mode.
+/// on how much `ssl=true` verifies; as in libpq, it demands only encryption.
 fn is_met(option: &str, value: &str, mode: TlsMode) -> bool {
     let is_off = matches!(value, "false" | "0" | "off" | "no" | "disable");
     let is_on = matches!(value, "true" | "1" | "on" | "yes");
     match option {
+        // Node's mysql2 takes its TLS settings as JSON.
+        "ssl" if value == "{rejectunauthorized:true}" => mode == TlsMode::VerifyFull,
+        "ssl" if value == "{rejectunauthorized:false}" => mode >= TlsMode::Require,
+        // sqlx has no channel binding, but a verified host also rules out a man in the middle.
+        "channelbinding" if value == "require" => mode == TlsMode::VerifyFull,
         "ssl" | "tls" | "usessl" | "requiressl" => is_off || (is_on && mode >= TlsMode::Require),
         "verifyservercertificate" => is_off || mode >= TlsMode::VerifyCa,
         "sslaccept" => value == "accept_invalid_certs" || mode == TlsMode::VerifyFull,
