@@ -14,6 +14,7 @@ mod row_history;
 mod rows;
 mod sets;
 mod table;
+mod type_oids;
 mod xa;
 
 use futures_util::future::BoxFuture;

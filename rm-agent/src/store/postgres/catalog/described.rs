@@ -56,8 +56,8 @@ pub(in crate::store::postgres) struct DescribedColumn {
     /// The type's name, including its modifier.
     pub(in crate::store::postgres) type_name: String,
     type_hash: u32,
-    /// The column's type may contain a composite type.
-    is_nested: bool,
+    /// The column's type may contain a composite type or another user-defined type.
+    pub(in crate::store::postgres) is_nested: bool,
     /// The type does contain a composite type, and `type_hash` describes its attributes.
     #[serde(skip)]
     has_composite: bool,

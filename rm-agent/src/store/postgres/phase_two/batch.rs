@@ -275,7 +275,10 @@ impl Batch {
         };
         let (now, width) = (self.described.get(&name_of(&table))?, table.columns.len());
         let mut table = CurrentTable::new(table, now.as_ref(), undoing).ok()?;
-        if table.undo.columns.len() != width || !table.migrated.later.is_empty() {
+        if table.undo.columns.len() != width
+            || !table.migrated.later.is_empty()
+            || !table.migrated.with_old_oids.is_empty()
+        {
             return None;
         }
         for row in std::mem::take(&mut table.undo.rows) {

@@ -59,6 +59,9 @@ pub(super) struct Migrated {
     /// The columns added since, each with the value that existing rows got from
     /// `ADD COLUMN … DEFAULT`.
     pub(super) later: Vec<(String, Option<String>)>,
+    /// The positions of the recorded columns whose values may contain the type oids of another
+    /// database.
+    pub(super) with_old_oids: Vec<usize>,
     lost_partitions: bool,
     /// The table's oid and [schema stamp](Described::stamp_sql) when it was compared with the undo
     /// record.
@@ -117,6 +120,7 @@ pub(super) fn adapt(
     let has_lost = |then: &Definition| now.storage(then.storage.newest).oids != then.storage.oids;
     Ok(Migrated {
         later: comparison.later_columns(undo),
+        with_old_oids: comparison.columns_with_old_oids(undo),
         lost_partitions: same.is_some_and(has_lost),
         oid: now.oid,
         stamp: now.stamp,
@@ -263,6 +267,18 @@ impl Comparison<'_> {
             }
         }
         Ok(())
+    }
+
+    fn columns_with_old_oids(&self, undo: &UndoTable) -> Vec<usize> {
+        if self.then.is_none() || self.same.is_some() {
+            return Vec::new();
+        }
+        let has_oids = |&position: &usize| {
+            let known = &undo.columns[position];
+            let column = self.column(&known.name);
+            known.text_type.is_none() && column.is_some_and(|column| column.is_nested)
+        };
+        (0..undo.columns.len()).filter(has_oids).collect()
     }
 
     fn later_columns(&self, undo: &UndoTable) -> Vec<(String, Option<String>)> {

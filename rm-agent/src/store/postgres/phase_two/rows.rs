@@ -90,7 +90,9 @@ pub(super) async fn undo(
     let mut tables = Vec::with_capacity(record.tables.len());
     for undo in record.tables {
         let now = describe(connection, &undo.schema, &undo.name).await?;
-        tables.push(CurrentTable::new(undo, now.as_ref(), undoing)?);
+        let mut table = CurrentTable::new(undo, now.as_ref(), undoing)?;
+        table.update_type_oids(connection).await?;
+        tables.push(table);
     }
     let mut constraints = Vec::new();
     if undoing.without_triggers {

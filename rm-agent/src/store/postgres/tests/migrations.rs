@@ -366,6 +366,53 @@ async fn open_transactions_are_undone_after_a_dump_and_restore() {
     let before = f.dump("account").await;
     let branch = [INSERT, DELETE, "UPDATE account SET mood = 'ok'"];
     f.branch(xid(1), &branch).await.expect("commits");
+    let copy = dump_and_restore(&f).await;
+    copy.roll_back(xid(1), 1).await.expect("undone");
+    assert_eq!(copy.dump("account").await, before);
+}
+
+#[tokio::test]
+async fn type_oids_inside_values_are_no_dirty_write_after_a_dump_and_restore() {
+    let f = Fixture::new(
+        "CREATE TYPE mood AS ENUM ('sad', 'ok'); CREATE TYPE day AS (n int, mood mood);
+         CREATE TABLE t (id int PRIMARY KEY, moods mood[], days day[]);
+         INSERT INTO t SELECT n, '{sad,NULL}', ARRAY[(n, 'ok')::day] FROM generate_series(1, 4) n",
+    )
+    .await;
+    let before = f.dump("t").await;
+    let branches: [&[&str]; 3] = [
+        &[
+            r#"INSERT INTO t VALUES (5, '{}', '{"(5,)"}')"#,
+            "UPDATE t SET moods = '{ok}', days = '{}' WHERE id = 1",
+            "DELETE FROM t WHERE id = 2",
+        ],
+        // Only the before image has an oid.
+        &["UPDATE t SET moods = NULL WHERE id = 3"],
+        &["UPDATE t SET moods = '{ok}' WHERE id = 4"],
+    ];
+    for (number, branch) in (1..).zip(branches) {
+        f.registrar.release();
+        f.branch(xid(number), branch).await.expect("commits");
+    }
+    let copy = dump_and_restore(&f).await;
+    copy.roll_back(xid(1), 1).await.expect("undone");
+    copy.roll_back(xid(2), 1).await.expect("undone");
+    copy.execute("UPDATE t SET moods = '{sad}' WHERE id = 4")
+        .await;
+    let (reason, ..) = stuck(copy.roll_back(xid(3), 1).await);
+    assert!(reason.contains("dirty write"), "{reason}");
+    // The server now rejects the after image, which `apply` does not need.
+    copy.execute("ALTER TYPE mood RENAME VALUE 'ok' TO 'fine'")
+        .await;
+    copy.roll_back_by(xid(3), 1, UndoPolicy::Forced)
+        .await
+        .expect("applied");
+    copy.execute("ALTER TYPE mood RENAME VALUE 'fine' TO 'ok'")
+        .await;
+    assert_eq!(copy.dump("t").await, before);
+}
+
+async fn dump_and_restore(f: &Fixture) -> Fixture {
     let url = postgres::database().await;
     let mut dump = Command::new("pg_dump");
     let mut dump = dump
@@ -382,11 +429,9 @@ async fn open_transactions_are_undone_after_a_dump_and_restore() {
         dump.wait().expect("ends").success() && restored.status.success(),
         "{restored:?}"
     );
-    let copy = Fixture::connect(url, |builder| builder)
+    Fixture::connect(url, |builder| builder)
         .await
-        .with_batch_undo();
-    copy.roll_back(xid(1), 1).await.expect("undone");
-    assert_eq!(copy.dump("account").await, before);
+        .with_batch_undo()
 }
 
 #[tokio::test]
