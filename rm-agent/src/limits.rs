@@ -427,3 +427,7 @@ pub(crate) const MAX_LEASE_TERM: Duration = Duration::from_secs(24 * 3600);
 /// How long a proxy's readiness check waits to learn whether the capture is still installed. It is
 /// below the time limit of `/readyz`, so that a busy pool does not look like an outage.
 pub(crate) const CAPTURE_RECHECK_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// How often an AT proxy on PostgreSQL looks whether to take a checkpoint of `undo_log`. During a long
+/// snapshot, an ordinary write reads the undo records of this much time.
+pub(crate) const CHECKPOINT_AGAIN: Duration = Duration::from_secs(1);

@@ -9,11 +9,12 @@ use tonic::{Code, Response, Status};
 use crate::{client::Coordinator, escape, schema::sentence};
 
 /// Each release's section, format level, and last migration for PostgreSQL.
-const RELEASES: [(&str, u32, i64); 4] = [
+const RELEASES: [(&str, u32, i64); 5] = [
     ("From 30e0147", 0, 2),
     ("From 9a19cc0", 5, 5),
     ("From 74c5d9c8", 7, 7),
     ("From f6d5d474", 11, 10),
+    ("From c7f6c48f", 12, 11),
 ];
 
 /// What `accede status` and `accede schema check` add to their results. It never fails a command.
@@ -40,6 +41,9 @@ impl Upgrade {
     }
 
     fn at_level(found: u32, address: &str) -> Self {
+        if found >= accede_core::codec::LEVEL {
+            return Self::default();
+        }
         let releases = RELEASES.iter().filter(|(_, level, _)| *level >= found);
         Self {
             sections: releases.map(|(section, ..)| *section).collect(),
@@ -135,14 +139,14 @@ mod tests {
             Ok(settings(&keys[..1])),
             Ok(settings(&keys[..2])),
             Ok(settings(&keys)),
-            Ok(current),
         ];
         let sections = RELEASES.map(|(section, ..)| section);
         for (release, answer) in oldest_first.iter().enumerate() {
             let upgrade = Upgrade::at_level(level(answer).expect("a level"), "a:1");
             assert_eq!(upgrade.sections, sections[release..]);
-            assert_eq!(upgrade.to_text().is_empty(), release == sections.len());
         }
+        let upgrade = Upgrade::at_level(level(&Ok(current)).expect("a level"), "a:1");
+        assert_eq!(upgrade.to_text(), "");
     }
 
     #[test]

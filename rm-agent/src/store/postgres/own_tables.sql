@@ -16,7 +16,8 @@ JOIN (VALUES
   ('accede_answer', '{message_id uuid, answer bytea}'),
   ('accede_lease', '{token bigint, owner uuid}'),
   ('accede_sequence', '{taken bigint}'),
-  ('accede_position', '{offsets text}')
+  ('accede_position', '{offsets text}'),
+  ('accede_checkpoint', '{taken_by bigint, next_id bigint}')
 ) own (name, columns) ON c.relname = own.name::name
 WHERE c.relkind IN ('r', 'p') AND c.relpersistence <> 't'
   AND own.columns <@ ARRAY(SELECT a.attname || ' ' || pg_catalog.format_type(a.atttypid, NULL)

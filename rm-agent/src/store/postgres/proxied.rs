@@ -5,6 +5,7 @@
 //! pool's connections, so the client's session sees only a few short statements.
 
 mod answers;
+mod checkpoint;
 mod commit;
 mod duplicate;
 mod forecast;
@@ -164,12 +165,18 @@ struct Facts {
     role: Option<String>,
     /// The database has the functions that [`Proxied::shortcut`] calls.
     has_shortcut: bool,
+    /// Present in AT, if the database has migration 0012.
+    checkpoints: Option<checkpoint::Checkpoints>,
 }
+
+/// The result of [`FACTS`]. Its last column says what the database lacks for AT.
+type FactsRow = (String, Option<String>, bool, bool, Option<String>);
 
 const FACTS: &str = "
 SELECT (SELECT relnamespace::regnamespace::text FROM pg_catalog.pg_class WHERE oid = 'undo_log'::regclass),
        CASE WHEN current_setting('is_superuser') = 'off' THEN current_user::text END,
        to_regproc('accede_is_undecided') IS NOT NULL AND to_regproc('accede_capture.table_keys') IS NOT NULL,
+       to_regproc('accede_take_checkpoint') IS NOT NULL,
        CASE WHEN to_regnamespace('accede_capture') IS NULL
               THEN 'the capture is not installed in this database; run `accede schema capture URL`'
             WHEN to_regproc('accede_capture.take_local') IS NULL
@@ -216,40 +223,39 @@ impl Proxied {
             return self.facts().await.map(drop);
         }
         match timeout(CAPTURE_RECHECK_TIMEOUT, self.read_facts()).await {
-            Ok(Ok((_, Some(missing)))) => Err(Error::Configuration(missing)),
+            Ok(Ok((.., Some(missing)))) => Err(Error::Configuration(missing)),
             // An outage is left to the live check, which has a connection of its own.
             _ => Ok(()),
         }
     }
 
-    /// Returns the facts, and what the database lacks for AT.
-    async fn read_facts(&self) -> Result<(Facts, Option<String>), Error> {
+    async fn read_facts(&self) -> Result<FactsRow, Error> {
         let row = sqlx::raw_sql(FACTS).fetch_one(self.pool.phase_two()).await;
-        let (schema, role, has_shortcut, missing) = row
-            .and_then(|row| <(_, _, _, _)>::from_row(&row))
-            .map_err(Error::database("checking the database"))?;
-        let facts = Facts {
-            schema,
-            role,
-            has_shortcut,
-        };
-        Ok((facts, missing))
+        row.and_then(|row| FactsRow::from_row(&row))
+            .map_err(Error::database("checking the database"))
     }
 
     async fn facts(&self) -> Result<&Facts, Error> {
         let read = async || {
-            let (facts, missing) = self.read_facts().await?;
+            let (schema, role, has_shortcut, has_checkpoint, missing) = self.read_facts().await?;
+            let pool = self.pool.phase_two();
             match (self.mode, missing) {
                 (Mode::At, Some(missing)) => return Err(Error::Configuration(missing)),
                 (Mode::At, None) => {
-                    if let Ok(Some(warning)) = super::capture::outdated(self.pool.phase_two()).await
-                    {
+                    if let Ok(Some(warning)) = super::capture::outdated(pool).await {
                         tracing::warn!("{warning}");
                     }
                 }
                 (Mode::Xa, _) => self.pool.xa_known().check(&self.pool).await?,
             }
-            Ok(facts)
+            let checkpoints = (has_checkpoint && self.mode == Mode::At)
+                .then(|| checkpoint::Checkpoints::start(pool.clone()));
+            Ok(Facts {
+                schema,
+                role,
+                has_shortcut,
+                checkpoints,
+            })
         };
         self.facts.get_or_try_init(read).await
     }

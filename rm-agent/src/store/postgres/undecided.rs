@@ -57,9 +57,18 @@ pub(super) fn has_any(keys: &[i64]) -> String {
 }
 
 /// The query for the XIDs of the branches that can still be undone and whose undo records meet
-/// `condition`.
-pub(super) fn query(condition: &str) -> String {
-    format!("SELECT DISTINCT xid FROM undo_log WHERE log_status = {UNDOABLE} AND ({condition})")
+/// `condition`. Only a database with migration 0012 `has_checkpoint`.
+pub(super) fn query(condition: &str, has_checkpoint: bool) -> String {
+    match has_checkpoint {
+        // The planner cannot know that the checkpoint leaves only a few records.
+        true => format!(
+            "SET LOCAL enable_seqscan = off; SET LOCAL enable_bitmapscan = off; SET LOCAL jit = off; \
+             SELECT DISTINCT xid FROM accede_undecided() WHERE {condition}"
+        ),
+        false => format!(
+            "SELECT DISTINCT xid FROM undo_log WHERE log_status = {UNDOABLE} AND ({condition})"
+        ),
+    }
 }
 
 /// Reads the result of [`query`].
@@ -70,14 +79,14 @@ pub(super) fn xids(rows: &[PgRow]) -> Vec<i64> {
 }
 
 /// Waits for the other transactions that are undecided now and have written one of `tables`, or
-/// anything if that is `None`. `run` runs a [`query`]. If the rollback of one of them needs the rows
-/// of `branch`, it cannot finish, and the wait times out.
+/// anything if that is `None`. `run` runs the [`query`] for a condition. If the rollback of one of
+/// them needs the rows of `branch`, it cannot finish, and the wait times out.
 pub(super) async fn wait<F: Future<Output = Result<Vec<i64>, Error>>>(
     branch: &Branch,
     tables: Option<&[i64]>,
     run: impl Fn(String) -> F,
 ) -> Result<(), Error> {
-    let mut awaited = run(query(&tables.map_or_else(|| "true".to_owned(), has_any))).await?;
+    let mut awaited = run(tables.map_or_else(|| "true".to_owned(), has_any)).await?;
     awaited.retain(|xid| Xid::from_u64(xid.cast_unsigned()) != branch.xid);
     let mut until = clock::now() + branch.wait_limit();
     while let Some(first) = awaited.first() {
@@ -86,7 +95,7 @@ pub(super) async fn wait<F: Future<Output = Result<Vec<i64>, Error>>>(
         }
         sleep(limits::BLOCKED_AGAIN).await;
         let among = format!("xid = ANY ('{}')", undone::array(awaited.iter().copied()));
-        let left = run(query(&among)).await?;
+        let left = run(among).await?;
         if left.len() < awaited.len() {
             until = clock::now() + branch.wait_limit();
         }

@@ -72,7 +72,8 @@ impl AtConnection {
         let searched: Result<Vec<Vec<String>>, sqlx::Error> = rows.iter().map(texts).collect();
         let tables = Vec::from_iter(undecided::tables_of(sql, &searched.map_err(failed())?));
         let pool = self.pool.phase_two();
-        let run = |query: String| async move {
+        let run = |condition: String| async move {
+            let query = undecided::query(&condition, false);
             let rows = sqlx::raw_sql(AssertSqlSafe(query)).fetch_all(pool).await;
             rows.map(|rows| undecided::xids(&rows)).map_err(failed())
         };

@@ -39,7 +39,7 @@ const NAMES: [&str; 12] = [
     "accede_sequence",
 ];
 
-/// The names of all of Accede's tables, as an SQL `IN` list.
+/// The names of Accede's tables that other roles should not access, as an SQL `IN` list.
 #[cfg(feature = "schema")]
 pub(in crate::store) fn all_names() -> String {
     format!("'{}', 'accede_inbox', 'accede_answer'", NAMES.join("', '"))
@@ -49,7 +49,10 @@ pub(in crate::store) fn all_names() -> String {
 #[cfg(feature = "schema")]
 pub(crate) fn is_own(table: &str) -> bool {
     obstacle(table).is_some()
-        || matches!(table, "accede_inbox" | "accede_answer")
+        || matches!(
+            table,
+            "accede_inbox" | "accede_answer" | "accede_checkpoint"
+        )
         || matches!(
             table,
             "accede_log" | "accede_log_snapshot" | "accede_log_instance"

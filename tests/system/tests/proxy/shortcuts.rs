@@ -279,3 +279,66 @@ async fn checks_read_no_records_that_were_undone_earlier() -> Result<()> {
     assert_eq!(direct.run(read).await?, "row t, SELECT 1, open");
     Ok(())
 }
+
+#[tokio::test]
+async fn long_snapshot_does_not_slow_ordinary_writes_down() -> Result<()> {
+    let f = Fixture::new().await?;
+    let proxy = f.proxy(PATIENT).await?;
+    let (mut direct, mut dump) = (f.client().await?, f.client().await?);
+    // A branch from before the snapshot stays open, and another commits only after the checkpoint.
+    let (open, late) = (f.begin().await?, f.begin().await?);
+    proxy.client_in(open).await?.ok(&[TAKE]).await?;
+    let mut branch = proxy.client_in(late).await?;
+    let take_another = "UPDATE stock SET count = 0 WHERE product = 2";
+    branch.ok(&["BEGIN", take_another]).await?;
+    direct.ok(&[PAGES]).await?;
+    let usual = f.number("SELECT pages()").await?;
+
+    dump.ok(&["BEGIN ISOLATION LEVEL REPEATABLE READ", "SELECT 1"])
+        .await?;
+    direct.ok(&[
+        "INSERT INTO undo_log SELECT n, 1, '', 0, now(), '{1}' FROM generate_series(1, 60000) n;
+         DELETE FROM undo_log WHERE xid <= 60000 AND xid > 0",
+    ]).await?;
+    until(async || {
+        let pages = f.number("SELECT pages()").await?;
+        ensure!(pages <= 3 * usual, "{pages} pages instead of {usual}");
+        Ok(())
+    })
+    .await?;
+
+    branch.ok(&["COMMIT"]).await?;
+    let mut client = proxy.client().await?;
+    client.ok(&[LOCAL]).await?;
+    for (xid, write) in [(open, TAKE), (late, take_another)] {
+        client.query(write).send().await?;
+        f.until_lock_wait().await?;
+        f.roll_back(xid).await?;
+        assert_eq!(client.answer().await?, "error 40001, idle");
+    }
+
+    // A checkpoint from another server's dump hides nothing.
+    direct
+        .ok(&[
+            "BEGIN",
+            "INSERT INTO accede_checkpoint VALUES (1e12, 1e12, '{}')",
+            "INSERT INTO undo_log VALUES (1, 1, '', 0, now(), '{1}')",
+        ])
+        .await?;
+    let found = direct.run("SELECT xid FROM accede_undecided()").await?;
+    assert_eq!(found, "row 1, SELECT 1, open");
+    Ok(())
+}
+
+/// Counts the pages that the check of an ordinary write reads, once its plan is cached.
+const PAGES: &str = "
+CREATE FUNCTION pages() RETURNS bigint LANGUAGE plpgsql AS $$
+DECLARE
+    plan json;
+BEGIN
+    FOR round IN 1..2 LOOP
+        EXPLAIN (ANALYZE, BUFFERS, FORMAT JSON)
+        SELECT accede_is_undecided(pg_current_snapshot(), '{1}') INTO plan;
+    END LOOP;
+    RETURN (plan #>> '{0, Plan, Shared Hit Blocks}')::bigint + (plan #>> '{0, Plan, Shared Read Blocks}')::bigint;
+END $$";

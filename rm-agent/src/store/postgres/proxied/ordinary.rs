@@ -99,10 +99,10 @@ impl Local<'_> {
             return Ok(());
         }
         if self.branch.xid.is_none() {
-            let query = undecided::query(&format!("{orphans} OR {}", undecided::has_any(keys)));
+            let condition = format!("{orphans} OR {}", undecided::has_any(keys));
             let check = self.branch.basis.snapshot.clone().zip(Some(keys.clone()));
             let then = check.as_ref().map(undone::statement).unwrap_or_default();
-            let holders = self.proxied.undecided(format!("{query}; {then}"));
+            let holders = self.proxied.undecided(condition, &then);
             if unless_canceled(&mut self.canceled, holders)
                 .await?
                 .is_empty()
@@ -133,8 +133,8 @@ impl Local<'_> {
     /// since the local transaction began. With `None`, it only waits, for those of all tables.
     pub(super) async fn wait_for_tables(&mut self, tables: Option<Vec<i64>>) -> Result<(), Error> {
         let proxied = self.proxied;
-        let wait = undecided::wait(&self.branch, tables.as_deref(), |query| {
-            proxied.undecided(query)
+        let wait = undecided::wait(&self.branch, tables.as_deref(), |condition| {
+            proxied.undecided(condition, "")
         });
         unless_canceled(&mut self.canceled, wait).await?;
         self.branch.basis.keys = tables.unwrap_or_default();
@@ -143,8 +143,11 @@ impl Local<'_> {
 }
 
 impl Proxied {
-    /// Runs SQL that begins with an [`undecided::query`], and returns the XIDs.
-    async fn undecided(&self, sql: String) -> Result<Vec<i64>, Error> {
+    /// Runs the [`undecided::query`] for `condition` and then the SQL `then`, and returns the XIDs.
+    async fn undecided(&self, condition: String, then: &str) -> Result<Vec<i64>, Error> {
+        let facts = self.facts.get();
+        let has_checkpoint = facts.is_some_and(|facts| facts.checkpoints.is_some());
+        let sql = format!("{}; {then}", undecided::query(&condition, has_checkpoint));
         let read = async {
             // Avoid the phase-two connections, which may be waiting for the client's rows.
             let mut catalog = self.catalog().await?;
