@@ -29,7 +29,16 @@ tokio::task_local! {
 pub struct TransactionContext {
     xid: Xid,
     deadline: Option<Instant>,
-    is_step: bool,
+    role: Role,
+}
+
+/// How a task relates to its transaction.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Role {
+    Member,
+    Step,
+    /// The task runs outside the transaction, which waits for it. Callers never see such a context.
+    Suspended,
 }
 
 impl TransactionContext {
@@ -39,7 +48,7 @@ impl TransactionContext {
         Self {
             xid,
             deadline: None,
-            is_step: false,
+            role: Role::Member,
         }
     }
 
@@ -51,7 +60,7 @@ impl TransactionContext {
     #[must_use]
     pub fn of_step(xid: Xid) -> Self {
         Self {
-            is_step: true,
+            role: Role::Step,
             ..Self::new(xid)
         }
     }
@@ -59,7 +68,7 @@ impl TransactionContext {
     /// Returns true inside a saga step, where nothing can join the transaction.
     #[must_use]
     pub fn is_step(&self) -> bool {
-        self.is_step
+        self.role == Role::Step
     }
 
     /// Returns this context with a deadline. The coordinator's clock is authoritative; this
@@ -128,14 +137,24 @@ pub fn current() -> Option<TransactionContext> {
 /// Returns the transaction that the enclosing `scope` call set, or `Some(None)` if that call
 /// deliberately set none. Returns `None` outside any `scope` call, as after `tokio::spawn`.
 pub(crate) fn in_scope() -> Option<Option<TransactionContext>> {
-    CURRENT.try_with(|context| *context).ok()
+    let is_active = |context: &TransactionContext| context.role != Role::Suspended;
+    CURRENT.try_with(|context| context.filter(is_active)).ok()
+}
+
+/// Returns the XID of the transaction that waits for the current task, even inside [`suspend`].
+#[doc(hidden)]
+#[must_use]
+pub fn waiting_xid() -> Option<Xid> {
+    CURRENT
+        .try_with(|context| Some(context.as_ref()?.xid))
+        .ok()?
 }
 
 /// Returns the current task's transaction if it can be joined. A saga step cannot join its own
 /// transaction.
 #[must_use]
 pub fn joinable() -> Option<TransactionContext> {
-    current().filter(|context| !context.is_step)
+    current().filter(|context| !context.is_step())
 }
 
 /// Returns the XID of the current task's transaction, if any.
@@ -182,7 +201,11 @@ pub fn sync_scope<R>(context: Option<TransactionContext>, f: impl FnOnce() -> R)
 
 /// Runs `future` outside any transaction. The caller's transaction resumes afterward.
 pub fn suspend<F: Future>(future: F) -> Scoped<F> {
-    scope(None, future)
+    let suspended = waiting_xid().map(|xid| TransactionContext {
+        role: Role::Suspended,
+        ..xid.into()
+    });
+    CURRENT.scope(suspended, future).instrument(Span::current())
 }
 
 /// Attaches the caller's context, even an empty one, to a future that runs elsewhere, such as in a

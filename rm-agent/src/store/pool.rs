@@ -15,7 +15,7 @@ pub(super) mod start_check;
 use std::{collections::HashSet, fmt, sync::Arc, time::Duration};
 
 use accede_connect::{Login, Probe, Server};
-use accede_link::context::{TransactionContext, current_xid};
+use accede_link::context::{TransactionContext, waiting_xid};
 use accede_proto::Xid;
 use futures_util::future::BoxFuture;
 use sqlx::{Pool, SqlSafeStr, pool::PoolConnection};
@@ -155,6 +155,7 @@ impl<DB: Dialect> AtPool<DB> {
     #[track_caller]
     pub fn plain(&self) -> &Pool<DB> {
         plain::warn_in_transaction(Some(std::panic::Location::caller()));
+        self.watch_plain_use();
         self.sqlx_pool()
     }
 
@@ -341,7 +342,7 @@ impl<DB: Dialect> AtPool<DB> {
         kind: Kind,
     ) -> Result<PooledConnection<DB>, sqlx::Error> {
         // A plain local transaction can also hold up the global one in which it runs.
-        let xid = kind.xid().or_else(current_xid);
+        let xid = kind.xid().or_else(waiting_xid);
         let connection_cache =
             DB::connection_cache(self, kind).unwrap_or(&self.inner.connection_cache);
         let acquire_connection = async {
@@ -357,7 +358,13 @@ impl<DB: Dialect> AtPool<DB> {
 
     /// Acquires a connection for a call that needs no local transaction.
     pub(super) async fn acquire_direct(&self) -> Result<PoolConnection<DB>, sqlx::Error> {
-        let xid = current_xid();
+        self.acquire_direct_for(waiting_xid()).await
+    }
+
+    async fn acquire_direct_for(
+        &self,
+        xid: Option<Xid>,
+    ) -> Result<PoolConnection<DB>, sqlx::Error> {
         let acquire = self.inner.connection_cache.acquire_uncached(xid);
         Watch::new(self, xid, None).over(acquire).await
     }

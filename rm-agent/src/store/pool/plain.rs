@@ -1,4 +1,4 @@
-//! Warns when the application uses sqlx's own pool inside a global transaction.
+//! Handles the application's use of sqlx's own pool inside a global transaction.
 //!
 //! The agent does not see those statements, so it cannot tell reads from writes.
 
@@ -6,6 +6,10 @@ use std::{collections::BTreeSet, panic::Location};
 
 use accede_link::context;
 use parking_lot::Mutex;
+use tokio::runtime::Handle;
+
+use super::{AtPool, admission::has_branch};
+use crate::store::dialect::Dialect;
 
 type Caller = Option<&'static Location<'static>>;
 
@@ -24,5 +28,20 @@ pub(super) fn warn_in_transaction(caller: Caller) {
              transaction rolls back. Use the AtPool itself, or accede-sea-orm for SeaORM. If this is \
              intended, wrap the call in `suspend`"
         );
+    }
+}
+
+impl<DB: Dialect> AtPool<DB> {
+    /// Makes the waiters for a transaction's rows give way, if it is about to queue for sqlx's pool.
+    /// The agent cannot see that wait, so a task joins the same queue and reports its own.
+    pub(super) fn watch_plain_use(&self) {
+        let xid = context::waiting_xid();
+        if has_branch(xid)
+            && self.sqlx_pool().num_idle() == 0
+            && let Ok(runtime) = Handle::try_current()
+        {
+            let pool = self.clone();
+            runtime.spawn(async move { drop(pool.acquire_direct_for(xid).await) });
+        }
     }
 }

@@ -14,7 +14,11 @@ use super::{
     xa::{SOON, Server},
     xid,
 };
-use crate::{Error, RefusalCode, is_retryable, store::AtPoolBuilder};
+use crate::{
+    Error, RefusalCode, is_retryable,
+    store::{AtPoolBuilder, pool::admission::note_branch},
+    suspend,
+};
 
 const UPDATE: &str = "UPDATE stock SET count = count - 1 WHERE product = 1";
 
@@ -145,8 +149,12 @@ pub(super) async fn every_call_that_waits_for_a_connection_is_reported_as_blocke
         async { f.pool.prepare(READ.into_sql_str()).await.map(drop) }.boxed_local(),
         async { f.pool.begin_plain().await.map(drop) }.boxed_local(),
         async { f.pool.acquire().await.map(drop) }.boxed_local(),
+        async { suspend(run(&f.pool, READ)).await.map(drop) }.boxed_local(),
+        async { suspend(f.pool.begin()).await.map(drop) }.boxed_local(),
+        async { f.pool.plain().acquire().await.map(drop) }.boxed_local(),
     ];
-    for (id, call) in (2..).map(xid).zip(calls) {
+    for (id, call) in (200_000..).map(xid).zip(calls) {
+        note_branch(id);
         let busy = f.pool.plain().acquire().await.expect("the only connection");
         let told = async {
             f.registrar.until_blocked(id).await;
