@@ -481,6 +481,16 @@ pub(super) trait Concurrent: Dialect {
         sql: &'c str,
     ) -> BoxFuture<'c, Result<Text, Error>>;
 
+    /// Runs a statement that can be repeated if it times out in a queue for a row lock.
+    fn fetch_in_queue<'c>(
+        _: &'c AtPool<Self>,
+        pooled: &'c mut PooledConnection<Self>,
+        _: &'c Branch<Self>,
+        statement: Statement<Self>,
+    ) -> Steps<'c, Self> {
+        pooled.fetch_many(statement)
+    }
+
     /// How many rows a statement has changed.
     fn rows_affected(done: &Self::QueryResult) -> u64;
 

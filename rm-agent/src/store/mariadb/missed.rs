@@ -61,7 +61,7 @@ impl AtConnection {
                 let began = clock::now();
                 let done = self.run_locking(&statement, plan).await;
                 let (table, error) = (&plan.tables[0].name, done.as_ref().err());
-                if !self.stays_in_queue(table, began, error).await {
+                if !self.waiter().stays_in_queue(table, began, error).await {
                     break done;
                 }
             },
@@ -87,7 +87,7 @@ impl AtConnection {
             let done = self.run_write(&statement, plan, &mut progress).await;
             let (table, error) = (&plan.table().name, done.as_ref().err());
             let has_failed_halfway = progress.wrote && error.is_some();
-            if has_failed_halfway || !self.stays_in_queue(table, began, error).await {
+            if has_failed_halfway || !self.waiter().stays_in_queue(table, began, error).await {
                 return done.map_err(|error| Failed {
                     alone: !progress.wrote && is_statement_level_error(&error),
                     error,

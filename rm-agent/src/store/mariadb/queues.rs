@@ -2,61 +2,105 @@
 //!
 //! PostgreSQL's lock timeout starts again with each commit of the row. InnoDB's limits the whole wait.
 //! Only privileged users can see who holds a lock. So a queue counts as moving if another statement
-//! of this pool has had its turn on the same table.
+//! of this pool has had its turn on the same table, or in XA, with the same text.
 
 use std::{
     collections::HashMap,
-    sync::Arc,
+    hash::{DefaultHasher, Hash as _, Hasher as _},
     time::{Duration, Instant},
 };
 
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use parking_lot::Mutex;
-use sqlx::Row as _;
+use sqlx::{MySql, Row as _};
 
-use super::{AtConnection, codes, error_number, session};
-use crate::{clock, limits, registrar::RowCheck};
+use super::{
+    AtConnection, AtPool, Branch, Statement, Step, codes, connection::PooledConnection,
+    error_number, session,
+};
+use crate::{clock, limits, registrar::RowCheck, store::dialect::Steps};
 
-/// When a statement that had waited last got its locks, by table.
+/// When a statement that had waited last got its locks, by the hash of its queue's name.
 #[derive(Debug, Default)]
-pub(super) struct Turns(Mutex<HashMap<Arc<str>, Instant>>);
+pub(super) struct Turns(Mutex<HashMap<u64, Instant>>);
 
 impl Turns {
-    fn note(&self, table: &Arc<str>) {
+    fn note(&self, queue: &str) {
         let mut turns = self.0.lock();
         if turns.len() >= limits::MAX_REMEMBERED_TABLES {
             turns.clear();
         }
-        turns.insert(Arc::clone(table), clock::now());
+        turns.insert(hash(queue), clock::now());
     }
 
-    fn has_any_since(&self, table: &str, since: Instant) -> bool {
-        self.0.lock().get(table).is_some_and(|turn| *turn > since)
+    fn has_any_since(&self, queue: &str, since: Instant) -> bool {
+        let turns = self.0.lock();
+        turns.get(&hash(queue)).is_some_and(|turn| *turn > since)
     }
 }
 
+fn hash(queue: &str) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    queue.hash(&mut hasher);
+    hasher.finish()
+}
+
+/// A local transaction that waits for row locks.
+pub(super) struct Waiter<'c> {
+    pub(super) pool: &'c AtPool,
+    pub(super) pooled: &'c mut PooledConnection,
+    pub(super) branch: &'c Branch,
+}
+
 impl AtConnection {
-    /// Follows each run of a statement that locks rows of `table`. Returns whether to run it again,
-    /// because it has timed out in a queue that moves. That needs a global transaction, whose
-    /// deadline ends the wait.
+    pub(super) fn waiter(&mut self) -> Waiter<'_> {
+        Waiter {
+            pool: &self.pool,
+            pooled: &mut self.pooled,
+            branch: self.branch.as_ref().expect("only called for a branch"),
+        }
+    }
+}
+
+impl<'c> Waiter<'c> {
+    /// Runs a statement unchanged, for as long as it stays in its queue.
+    pub(super) fn fetch_many(mut self, statement: Statement) -> Steps<'c, MySql> {
+        let run = async move {
+            loop {
+                let began = clock::now();
+                let steps = self.pooled.fetch_many(statement.clone());
+                let done: Result<Vec<Step>, sqlx::Error> = steps.try_collect().await;
+                let (queue, error) = (statement.sql.as_str(), done.as_ref().err());
+                if !self.stays_in_queue(queue, began, error).await {
+                    return done.map(|steps| stream::iter(steps).map(Ok::<Step, sqlx::Error>));
+                }
+            }
+        };
+        stream::once(run).try_flatten().boxed()
+    }
+
+    /// Follows each run of a statement that locks rows. Returns whether to run it again, because it
+    /// has timed out in a queue that moves. That needs a global transaction, whose deadline ends the
+    /// wait.
     pub(super) async fn stays_in_queue(
         &mut self,
-        table: &Arc<str>,
+        queue: &str,
         began: Instant,
         error: Option<&sqlx::Error>,
     ) -> bool {
         let waited = clock::now().saturating_duration_since(began);
         let Some(error) = error else {
             if waited >= limits::BLOCKED_AFTER {
-                self.pool.turns().note(table);
+                self.pool.turns().note(queue);
             }
             return false;
         };
         // NOWAIT, and a shorter timeout that the application has chosen, give the same error.
         let limit = Duration::from_secs(self.pool.lock_wait().as_secs().max(1));
         error_number(error) == Some(codes::LOCK_WAIT_TIMEOUT)
-            && self.xid().is_some()
+            && self.branch.xid.is_some()
             && waited >= limit
-            && self.pool.turns().has_any_since(table, began)
+            && self.pool.turns().has_any_since(queue, began)
             && Box::pin(self.can_wait_again()).await
     }
 
@@ -69,10 +113,10 @@ impl AtConnection {
             return false;
         }
         let no_rows = RowCheck {
-            xid: self.xid(),
+            xid: self.branch.xid,
             resource: self.pool.resource().into(),
             row_locks: Vec::new(),
-            wait_limit: self.own_branch().wait_limit(),
+            wait_limit: self.branch.wait_limit(),
         };
         self.pool.registrar().check_locks(no_rows).await.is_ok()
     }

@@ -7,7 +7,7 @@ use tokio::time::{sleep, timeout};
 
 use super::{
     Fixture, On, STOCK, TestDatabase, run,
-    xa::{SOON, Server},
+    xa::{SOON, Server, TAKE, XaFixture},
     xid,
 };
 use crate::{limits, store::phase_two::finish::PhaseTwoError};
@@ -41,6 +41,20 @@ pub(super) async fn queue_that_moves_outlasts_the_wait_limit<DB: TestDatabase>()
         tx.commit().await
     };
     for ordered in join_all((1..=16).map(order)).await {
+        ordered.expect("no holder has used up the wait limit");
+    }
+}
+
+pub(super) async fn xa_queue_that_moves_outlasts_the_wait_limit<DB: Server>() {
+    let lock_wait = Duration::from_secs(3);
+    let x = XaFixture::<DB>::with(|builder| builder.lock_wait(lock_wait)).await;
+    let order = async |number| {
+        x.prepare(number, TAKE).await?;
+        sleep(lock_wait / 2).await;
+        x.commit(number).await.expect("commits");
+        Ok::<_, sqlx::Error>(())
+    };
+    for ordered in join_all((1..=4).map(order)).await {
         ordered.expect("no holder has used up the wait limit");
     }
 }

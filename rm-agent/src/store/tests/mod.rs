@@ -271,7 +271,10 @@ macro_rules! on_servers {
                 xa_message_is_invisible_until_the_branch_commits,
                 relay_and_publishers_do_not_block_each_other,
             }
-            lock_waits { undo_holds_no_row_while_it_waits_for_another }
+            lock_waits {
+                undo_holds_no_row_while_it_waits_for_another,
+                xa_queue_that_moves_outlasts_the_wait_limit,
+            }
             relay { relay_keeps_key_order_when_a_message_commits_late }
             resumed {
                 xa_savepoint_rolls_back_a_write_canceled_at_any_poll,

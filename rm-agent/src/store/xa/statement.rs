@@ -32,6 +32,15 @@ pub(in crate::store) struct Text {
     pub(in crate::store) statements: usize,
     /// Whether the text writes.
     pub(in crate::store) writes: Writes,
+    /// The text has one of the dialect's `uncounted` keywords, so it may run further statements.
+    is_indirect: bool,
+}
+
+impl Text {
+    /// Whether this is one write or locking read, all of which a lock timeout takes back.
+    pub(in crate::store) fn is_one_write(self) -> bool {
+        self.statements == 1 && self.writes != Writes::No && !self.is_indirect
+    }
 }
 
 /// Whether a text writes.
@@ -65,6 +74,7 @@ impl Dialect {
         let mut text = Text {
             statements: 0,
             writes: Writes::No,
+            is_indirect: false,
         };
         // Split at every semicolon, even inside parentheses. A control statement in a function
         // body, as in BEGIN ATOMIC, is therefore refused as well.
@@ -85,6 +95,7 @@ impl Dialect {
                 let one = |token: &Token| words.iter().any(|word| token.is_word(sql, word));
                 statement.iter().any(one)
             };
+            text.is_indirect |= has(self.uncounted);
             let writes = if begins(self.reading) && !has(self.writing) {
                 Writes::No
             } else if begins(self.counted) && !has(self.uncounted) {

@@ -274,9 +274,15 @@ impl<DB: Concurrent> XaConnection<DB> {
             state,
             retryable,
             has_written,
-            ..
+            at,
+            branch,
         } = self;
-        let steps = watch.watch_steps(pooled.fetch_many(statement));
+        let steps = watch.watch_steps(match branch {
+            Some(branch) if seen.is_one_write() => {
+                DB::fetch_in_queue(at, pooled, branch, statement)
+            }
+            _ => pooled.fetch_many(statement),
+        });
         let follow = move |(mut steps, state, [retryable, has_written], mut ended): (
             Steps<'c, DB>,
             &'c mut State,

@@ -12,8 +12,11 @@ use crate::{
     error::Error,
     registrar::RowLocks,
     store::{
-        dialect::Concurrent,
-        mariadb::{AtPool, Branch, XaConnection, connection::PooledConnection, session},
+        dialect::{Concurrent, Steps},
+        mariadb::{
+            AtPool, Branch, Statement, XaConnection, connection::PooledConnection, queues::Waiter,
+            session,
+        },
         phase_two::finish::BranchKey,
         xa::{
             open::{End, Vote},
@@ -44,6 +47,20 @@ impl Concurrent for MySql {
         sql: &'c str,
     ) -> BoxFuture<'c, Result<Text, Error>> {
         Box::pin(inspect(connection, sql))
+    }
+
+    fn fetch_in_queue<'c>(
+        pool: &'c AtPool,
+        pooled: &'c mut PooledConnection,
+        branch: &'c Branch,
+        statement: Statement,
+    ) -> Steps<'c, Self> {
+        Waiter {
+            pool,
+            pooled,
+            branch,
+        }
+        .fetch_many(statement)
     }
 
     fn rows_affected(done: &MySqlQueryResult) -> u64 {
