@@ -12,7 +12,7 @@ use sqlparser::{
 };
 
 use super::{
-    insert::{NewRow, OnConflict, OwnValue, insert_parts, own_value},
+    insert::{IdCalls, NewRow, OnConflict, OwnValue, insert_parts, own_value},
     lexer::tokenize,
     quote,
     search::Search,
@@ -223,11 +223,14 @@ impl Reader<'_> {
                 write.assigned.retain(|name| name != column);
             }
         }
-        // In an assignment, `LAST_INSERT_ID(value)` runs once for each row, as it does without the
-        // agent, and changes only the id that the client receives.
+        // In an UPDATE's assignments and in an upsert, `LAST_INSERT_ID(value)` runs once for each row,
+        // as it does without the agent, and changes only the id that the client receives. On MariaDB
+        // the agent produces an upsert's result, so it must know whether a call has run.
+        let id_calls = write.insert.as_ref().map(|insert| insert.id_calls);
         let is_assigned = own
             .iter()
             .any(|own| matches!(own, OwnValue::LastInsertId(_)))
+            || id_calls.is_some_and(IdCalls::are_predictable)
             || write.kind == WriteKind::Update && !write.search.has_effects;
         if is_assigned {
             uses.functions

@@ -3,8 +3,8 @@
 use std::ops::Range;
 
 use sqlparser::ast::{
-    Assignment, AssignmentTarget, Expr, FunctionArg, FunctionArgExpr, FunctionArguments, Insert,
-    SetExpr,
+    Assignment, AssignmentTarget, BinaryOperator, Expr, FunctionArg, FunctionArgExpr,
+    FunctionArguments, Insert, OnInsert, SetExpr,
 };
 
 use super::analysis::{Reader, assigned, ident};
@@ -25,6 +25,78 @@ pub struct InsertParts {
     pub names_new_row: bool,
     /// The assignments in ON DUPLICATE KEY UPDATE that give a column its own value.
     pub own: Vec<OwnValue>,
+    pub id_calls: IdCalls,
+}
+
+/// An INSERT's calls of `LAST_INSERT_ID(value)`. Unless the statement inserts a row with a generated
+/// key, the server reports the value of the last call that ran as the last insert id.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct IdCalls {
+    /// The number of calls in the rows, or in the query that supplies them.
+    pub in_rows: usize,
+    /// The number of calls after the rows.
+    pub after_rows: usize,
+    /// The statement is an upsert, and a value in its rows begins with a call, which always runs.
+    pub runs_always: bool,
+    /// An assignment begins with a call, which runs for each conflicting row.
+    pub runs_on_conflict: bool,
+}
+
+impl IdCalls {
+    /// `until` is the index of the first token after the rows.
+    fn of(reader: &Reader<'_>, insert: &Insert, rows: &[Vec<Cell>], until: usize) -> Self {
+        let is_call = |index: usize| {
+            reader.symbol_at(index + 1, '(')
+                && !reader.symbol_at(index + 2, ')')
+                && reader
+                    .name_at(index)
+                    .is_some_and(|name| name.eq_ignore_ascii_case("last_insert_id"))
+        };
+        let mut calls = Self {
+            in_rows: (0..until).filter(|&at| is_call(at)).count(),
+            after_rows: (until..reader.tokens.len())
+                .filter(|&at| is_call(at))
+                .count(),
+            ..Self::default()
+        };
+        if let Some(OnInsert::DuplicateKeyUpdate(assignments)) = &insert.on {
+            calls.runs_always = rows.iter().flatten().any(|cell| {
+                is_call(
+                    reader
+                        .tokens
+                        .partition_point(|t| t.span.start < cell.span.start),
+                )
+            });
+            calls.runs_on_conflict = assignments.iter().any(|a| begins_with_id_call(&a.value));
+        }
+        calls
+    }
+
+    /// Whether the conflicts of an upsert show if any call has run. They do not for a call that is
+    /// inside another expression, such as IF.
+    pub(super) fn are_predictable(self) -> bool {
+        self.runs_always || self.runs_on_conflict && self.in_rows == 0
+    }
+}
+
+/// Whether the expression is `LAST_INSERT_ID(value)`, or adds to it or subtracts from it.
+fn begins_with_id_call(mut value: &Expr) -> bool {
+    while let Expr::BinaryOp {
+        left,
+        op: BinaryOperator::Plus | BinaryOperator::Minus,
+        ..
+    } = value
+    {
+        value = left.as_ref();
+    }
+    let Expr::Function(function) = value else {
+        return false;
+    };
+    function
+        .name
+        .to_string()
+        .eq_ignore_ascii_case("last_insert_id")
+        && matches!(&function.args, FunctionArguments::List(list) if !list.args.is_empty())
 }
 
 /// An assignment in ON DUPLICATE KEY UPDATE that gives a column its own value, from the existing
@@ -180,12 +252,14 @@ pub(super) fn insert_parts(
         }
         (Some(columns), Some(vec![row]))
     };
+    let id_calls = IdCalls::of(reader, insert, rows.as_deref().unwrap_or_default(), until);
     Ok(InsertParts {
         columns,
         rows,
         conflict,
         names_new_row: insert.insert_alias.is_some(),
         own: Vec::new(),
+        id_calls,
     })
 }
 

@@ -181,6 +181,32 @@ fn resolves_the_row_alias_of_an_upsert() {
 }
 
 #[test]
+fn upsert_may_set_the_last_insert_id_if_its_conflicts_show_whether_it_did() {
+    for (row, assignment, is_accepted) in [
+        ("1", "v = LAST_INSERT_ID(v + 10)", true),
+        ("1", "w = 1, v = last_insert_id (v) + ? - 1", true),
+        ("LAST_INSERT_ID(1)", "v = v + 1", true),
+        ("LAST_INSERT_ID()", "v = LAST_INSERT_ID(v + 1)", true),
+        ("1", "v = IF(v < 9, LAST_INSERT_ID(v + 1), v)", false),
+        (
+            "1",
+            "v = LAST_INSERT_ID() + IF(w, LAST_INSERT_ID(1), 0)",
+            false,
+        ),
+        (
+            "IF(?, LAST_INSERT_ID(1), 0)",
+            "v = LAST_INSERT_ID(v + 1)",
+            false,
+        ),
+    ] {
+        let sql = format!("INSERT INTO t VALUES ('a', {row}) ON DUPLICATE KEY UPDATE {assignment}");
+        let calls = write(&sql).uses.functions;
+        let is_checked = calls.iter().any(|call| call.name == "last_insert_id");
+        assert_eq!(!is_checked, is_accepted, "{sql}");
+    }
+}
+
+#[test]
 fn refusal_names_the_unsupported_part() {
     for (sql, part) in [
         (

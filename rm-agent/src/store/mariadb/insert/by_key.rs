@@ -12,7 +12,7 @@ use crate::{
     at::{
         image::RowImage,
         mysql::{
-            insert::{Cell, CellKind, InsertParts, OnConflict},
+            insert::{Cell, CellKind, InsertParts, OnConflict, OwnValue},
             quote,
             statement::Write,
             types::Class,
@@ -100,14 +100,19 @@ impl NamedRows {
         let serial = info.auto_increment.filter(|p| table.key.contains(p));
         let generates = |row: &&Vec<Cell>| serial.is_some_and(|p| is_generated(row, place(p)));
         let generating = rows.iter().filter(generates).count();
-        let generated =
-            serial.filter(|_| rows.len() == 1 && !needs_given_key || generating == rows.len());
+        // The result reports a single row's key even if it is given, unless `LAST_INSERT_ID(value)`
+        // in the row replaces it. A call in an assignment runs only if the row is not inserted.
+        let reports_key = rows.len() == 1 && !needs_given_key && parts.id_calls.in_rows == 0;
+        let generated = serial.filter(|_| reports_key || generating == rows.len());
         // MariaDB has RETURNING for this. With IGNORE, the result does not show whether any key was
         // generated.
         let can_mix = info.server == Server::MySql
             && !needs_given_key
             && parts.conflict != OnConflict::Ignore;
         let mixed = serial.filter(|_| can_mix && generated.is_none() && generating > 0);
+        if let Some(column) = mixed {
+            check_id_calls(parts, &table.columns[column].name)?;
+        }
         let mixed = mixed.map(|column| Mixed {
             column,
             generated: generating,
@@ -326,6 +331,24 @@ pub(super) fn result<'a>(
     let mut done = steps.iter().filter_map(|step| step.as_ref().left());
     done.next()
         .ok_or_else(|| row_error(table, "the database did not report what it inserted"))
+}
+
+/// Refuses `LAST_INSERT_ID(value)` in a statement with given and generated keys. If it inserts no
+/// row with a generated key, the result reports the value, which would be taken for such a key.
+/// `serial = LAST_INSERT_ID(serial)` is safe, because the key of a conflicting row is recognized.
+fn check_id_calls(parts: &InsertParts, serial: &str) -> Result<(), Error> {
+    let reports_key = |own: &&OwnValue| match own {
+        OwnValue::LastInsertId(name) => name.eq_ignore_ascii_case(serial),
+        OwnValue::OfNewRow(_) | OwnValue::Kept(_) => false,
+    };
+    let safe = parts.own.iter().filter(reports_key).count();
+    if parts.id_calls.in_rows + parts.id_calls.after_rows == safe {
+        return Ok(());
+    }
+    Err(refuse(
+        format!("LAST_INSERT_ID(value) hides whether the database generated a value of {serial}"),
+        "send the rows with given keys and those with generated keys in separate statements",
+    ))
 }
 
 /// Whether the database generates the value at this place in the row.

@@ -99,15 +99,11 @@ impl Returned {
         }
         let tally = match write.returning {
             Some(_) => None,
-            None => {
-                let uses_last_insert_id = |own: &OwnValue| matches!(own, OwnValue::LastInsertId(_));
-                let uses_last_insert_id = parts.own.iter().any(uses_last_insert_id);
-                Some(TallyPlan::new(
-                    Generated::of(parts, info)?,
-                    info,
-                    uses_last_insert_id,
-                )?)
-            }
+            None => Some(TallyPlan::new(
+                Generated::of(parts, info)?,
+                info,
+                parts.id_calls,
+            )?),
         };
         Ok(Self {
             sql: format!("{text}\nRETURNING {}", outputs.join(", ")),
@@ -185,7 +181,7 @@ impl Returned {
             (None, _) => Ok(steps),
             (Some(plan), None) => plan.run(connection, table, tally).await,
             (Some(plan), Some(notes)) => {
-                plan.note(&tally, notes);
+                plan.note(connection, &tally, notes).await?;
                 Ok(Vec::new())
             }
         }

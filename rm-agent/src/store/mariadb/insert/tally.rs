@@ -5,13 +5,13 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use sqlx::{Arguments as _, Either, MySqlConnection, mysql::MySqlArguments};
+use sqlx::{Arguments as _, Either, MySqlConnection, Row as _, mysql::MySqlArguments};
 
 use super::{ADD_RETURNING, Generated, max_rows_per_statement, returned::unchanged_column};
 use crate::{
     at::{
         image::{RowImage, Value},
-        mysql::{quote, quote_qualified},
+        mysql::{insert::IdCalls, quote, quote_qualified},
         table::Table,
     },
     error::Error,
@@ -22,6 +22,7 @@ use crate::{
             catalog::TableInfo,
             keys::RowKeys,
             run::{self, row_error},
+            session,
         },
         planning::trigger_events::UPDATE,
         transaction::answer::AnswerNotes,
@@ -34,8 +35,7 @@ pub(super) struct TallyPlan {
     /// result.
     column: String,
     generated: Generated,
-    /// The last insert id is the key of a conflicting row, even if that row did not change.
-    reports_conflicting_key: bool,
+    id_calls: IdCalls,
 }
 
 /// The rows that an INSERT has affected so far, counted as MariaDB counts them.
@@ -52,7 +52,7 @@ pub(super) struct Tally {
     first_new: Option<RowImage>,
     last_new: Option<RowImage>,
     last_changed: Option<RowImage>,
-    last_conflicting: Option<RowImage>,
+    has_conflict: bool,
 }
 
 /// Whether a row is unchanged, apart from the `ignored` columns.
@@ -75,9 +75,7 @@ impl Tally {
             .rows
             .entry(run::key(table, after))
             .or_insert_with(|| (after.clone(), 0));
-        if before.is_some() {
-            self.last_conflicting = Some(after.clone());
-        }
+        self.has_conflict |= before.is_some();
         let may_be_first = self.generates.next().unwrap_or(true);
         *count += match before {
             None => {
@@ -103,7 +101,7 @@ impl TallyPlan {
     pub(super) fn new(
         generated: Generated,
         info: &TableInfo,
-        reports_conflicting_key: bool,
+        id_calls: IdCalls,
     ) -> Result<Self, Error> {
         let mut triggers = info.triggers.iter();
         if let Some(trigger) = triggers.find(|trigger| trigger.may_fire(UPDATE)) {
@@ -119,7 +117,7 @@ impl TallyPlan {
         Ok(Self {
             column: quote(&info.table.columns[unchanged_column(info)?].name),
             generated,
-            reports_conflicting_key,
+            id_calls,
         })
     }
 
@@ -131,22 +129,34 @@ impl TallyPlan {
         tally
     }
 
-    /// The value that the driver gets as the last insert id.
+    /// The value that the driver gets as the last insert id, unless that is 0.
+    async fn last_insert_id(
+        &self,
+        connection: &mut MySqlConnection,
+        tally: &Tally,
+    ) -> Result<Option<u64>, sqlx::Error> {
+        let calls = self.id_calls;
+        let has_run = calls.runs_always || calls.runs_on_conflict && tally.has_conflict;
+        if !has_run {
+            return Ok(self.key(tally));
+        }
+        // After `LAST_INSERT_ID(value)`, the session holds just what the server would have reported:
+        // the first generated key, or else that value. The rows need not contain the value.
+        let row = session::send(connection, "SELECT LAST_INSERT_ID() LIMIT 1".to_owned()).await?;
+        let id: u64 = row.ok_or(sqlx::Error::RowNotFound)?.try_get_unchecked(0)?;
+        Ok((id != 0).then_some(id))
+    }
+
+    /// The last insert id of a statement that has not called `LAST_INSERT_ID(value)`.
     fn key(&self, tally: &Tally) -> Option<u64> {
-        let conflicting = if self.reports_conflicting_key {
-            &tally.last_conflicting
-        } else {
-            &tally.last_changed
-        };
+        let changed = tally.last_changed.as_ref();
         let (row, position) = match self.generated {
             Generated::Never => return None,
             Generated::Always(position) | Generated::Mixed(position, _) => {
                 let new = tally.first_new.as_ref().or(tally.last_new.as_ref());
-                (new.or(conflicting.as_ref()), position)
+                (new.or(changed), position)
             }
-            Generated::Given(position) => {
-                (tally.last_new.as_ref().or(conflicting.as_ref()), position)
-            }
+            Generated::Given(position) => (tally.last_new.as_ref().or(changed), position),
         };
         let digits = row?.values[position].as_deref()?;
         std::str::from_utf8(digits)
@@ -157,11 +167,18 @@ impl TallyPlan {
     }
 
     /// Gives the result to the proxy, which writes it for its client without the no-op UPDATE.
-    pub(super) fn note(&self, tally: &Tally, notes: &AnswerNotes) {
+    pub(super) async fn note(
+        &self,
+        connection: &mut MySqlConnection,
+        tally: &Tally,
+        notes: &AnswerNotes,
+    ) -> Result<(), sqlx::Error> {
+        let id = self.last_insert_id(connection, tally).await?;
         let found: u64 = tally.rows.values().map(|row| u64::from(row.1)).sum();
         let mut answer = notes.answer.lock();
         answer.affected_rows = found - tally.unchanged * u64::from(!notes.counts_found_rows);
-        answer.last_insert_id = self.key(tally).unwrap_or_default();
+        answer.last_insert_id = id.unwrap_or_default();
+        Ok(())
     }
 
     pub(super) async fn run(
@@ -170,7 +187,7 @@ impl TallyPlan {
         table: &Arc<Table>,
         tally: Tally,
     ) -> Result<Vec<Step>, sqlx::Error> {
-        let key = self.key(&tally);
+        let key = self.last_insert_id(connection, &tally).await?;
         let mut total = sqlx::mysql::MySqlQueryResult::default();
         let mut rows: Vec<(RowImage, u32)> = tally.rows.into_values().collect();
         let mut rounds = 0;

@@ -149,6 +149,12 @@ async fn open_function(
         )
     };
     let unknown = || refused(", so it may write", "use XA mode");
+    if call.spelling != Spelling::Qualified && call.name == "last_insert_id" {
+        return Err(refused(
+            ": with an argument, it sets the last insert id",
+            "call it in the SET of an UPDATE, or as the whole value of a column in an upsert",
+        ));
+    }
     if call.spelling != Spelling::Qualified && is_built_in_with_effects(&call.name) {
         return Err(unknown());
     }

@@ -2,7 +2,7 @@
 
 use futures_util::FutureExt as _;
 
-use super::{Fixture, xid};
+use super::{Fixture, server::is_mysql, xid};
 use crate::store::mariadb::AtTransaction;
 
 /// "Get or create": the last insert id is the row's key, whether the row is new or already existed.
@@ -27,6 +27,87 @@ async fn upsert_reports_key_of_conflicting_row_as_last_insert_id() {
     tx.commit().await.expect("commit");
     f.roll_back(xid(1), 1).await.expect("undone");
     assert_eq!(f.dump("tag").await, before);
+}
+
+/// Several values are the key of the row 7, which the undo must not take for a new row.
+#[tokio::test]
+async fn last_insert_id_with_a_value_is_reported_as_without_the_agent() {
+    let f = Fixture::new(
+        "CREATE TABLE seq (name VARCHAR(9) PRIMARY KEY, v INT);
+         CREATE TABLE t (id INT PRIMARY KEY AUTO_INCREMENT, name VARCHAR(9) UNIQUE, v INT);
+         INSERT INTO t VALUES (1, 'a', 5), (7, 'other', 0)",
+    )
+    .await;
+    let before = (f.dump("seq").await, f.dump("t").await);
+    let mut tx = f.pool.begin_in(xid(1)).await.expect("begin");
+    let next = "v = LAST_INSERT_ID(v + 1)";
+    // The last two numbers are the id in the result, and the session's id afterward.
+    for (rows, assignment, reported, kept) in [
+        ("seq VALUES ('a', LAST_INSERT_ID(1))", next, 1_u64, 1_u64),
+        ("seq VALUES ('a', 1)", "v = LAST_INSERT_ID(v + 10)", 11, 11),
+        ("seq VALUES ('b', 1)", next, 0, 11),
+        (
+            "seq VALUES ('b', 1), ('b', 1)",
+            "v = LAST_INSERT_ID(v) + 1",
+            2,
+            2,
+        ),
+        ("seq VALUES ('b', 1)", "v = LAST_INSERT_ID(0)", 0, 0),
+        ("t (name) VALUES ('b'), ('a')", next, 8, 8),
+        ("t (name) VALUES ('a')", next, 7, 7),
+        ("t VALUES (3, 'c', LAST_INSERT_ID(7))", next, 7, 7),
+        ("t VALUES (1, 'a', 0), (4, 'd', 0)", next, 8, 8),
+        (
+            "t VALUES (1, 'a', 0), (5, 'e', 0)",
+            "id = LAST_INSERT_ID(id)",
+            1,
+            1,
+        ),
+    ] {
+        let sql = format!("INSERT INTO {rows} ON DUPLICATE KEY UPDATE {assignment}");
+        let done = sqlx::query(sqlx::AssertSqlSafe(sql.clone()))
+            .execute(&mut tx)
+            .await;
+        assert_eq!(done.expect(&sql).last_insert_id(), reported, "{sql}");
+        let id: u64 = sqlx::query_scalar("SELECT CAST(LAST_INSERT_ID() AS UNSIGNED)")
+            .fetch_one(&mut tx)
+            .await
+            .expect("readable");
+        assert_eq!(id, kept, "{sql}");
+    }
+    tx.commit().await.expect("commit");
+    f.roll_back(xid(1), 1).await.expect("undone");
+    assert_eq!((f.dump("seq").await, f.dump("t").await), before);
+}
+
+#[tokio::test]
+async fn allowed_last_insert_id_in_a_row_is_not_taken_for_its_key() {
+    let f = Fixture::with(
+        "CREATE TABLE t (id INT PRIMARY KEY AUTO_INCREMENT, v INT); INSERT INTO t VALUES (7, 0)",
+        |builder| builder.allow_function("last_insert_id"),
+    )
+    .await;
+    let before = f.dump("t").await;
+    let sql = "INSERT INTO t VALUES (3, LAST_INSERT_ID(7))";
+    f.branch(xid(1), &[sql]).await.expect("inserted");
+    f.roll_back(xid(1), 1).await.expect("undone");
+    assert_eq!(f.dump("t").await, before);
+}
+
+#[tokio::test]
+async fn last_insert_id_that_the_agent_cannot_follow_is_refused() {
+    let f = Fixture::new("CREATE TABLE t (id INT PRIMARY KEY AUTO_INCREMENT, v INT)").await;
+    let sql = "INSERT INTO t VALUES (1, 1) ON DUPLICATE KEY UPDATE v = IF(v, LAST_INSERT_ID(v), 0)";
+    let error = f.branch(xid(1), &[sql]).await.expect_err(sql);
+    assert!(
+        error.to_string().contains("sets the last insert id"),
+        "{error}"
+    );
+    if is_mysql() {
+        let sql = "INSERT INTO t VALUES (1, 1), (NULL, 1) ON DUPLICATE KEY UPDATE v = LAST_INSERT_ID(v + 1)";
+        let error = f.branch(xid(2), &[sql]).await.expect_err(sql);
+        assert!(error.to_string().contains("hides whether"), "{error}");
+    }
 }
 
 #[tokio::test]
