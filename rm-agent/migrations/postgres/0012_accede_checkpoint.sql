@@ -11,6 +11,13 @@ CREATE TABLE IF NOT EXISTS accede_checkpoint (
 );
 GRANT SELECT ON accede_checkpoint TO PUBLIC;
 
+-- A record that arrives by logical replication has the transaction id of another server.
+CREATE OR REPLACE FUNCTION accede_forget_writer() RETURNS trigger LANGUAGE plpgsql AS $$
+BEGIN
+    NEW.written_by := NULL;
+    RETURN NEW;
+END $$;
+
 DO $$
 DECLARE
     log regclass := 'undo_log';
@@ -23,6 +30,13 @@ BEGIN
     ) THEN
         ALTER TABLE undo_log ADD COLUMN IF NOT EXISTS written_by bigint;
         ALTER TABLE undo_log ALTER written_by SET DEFAULT pg_catalog.pg_current_xact_id()::text::bigint;
+    END IF;
+    IF NOT EXISTS (
+        SELECT FROM pg_catalog.pg_trigger WHERE tgrelid = log AND tgname = 'accede_forget_writer' AND tgenabled = 'R'
+    ) THEN
+        CREATE OR REPLACE TRIGGER accede_forget_writer BEFORE INSERT ON undo_log
+            FOR EACH ROW EXECUTE FUNCTION accede_forget_writer();
+        ALTER TABLE undo_log ENABLE REPLICA TRIGGER accede_forget_writer;
     END IF;
     IF NOT EXISTS (
         SELECT FROM pg_catalog.pg_index i JOIN pg_catalog.pg_class c ON c.oid = i.indexrelid

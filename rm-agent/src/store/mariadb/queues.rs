@@ -10,13 +10,13 @@ use std::{
     time::{Duration, Instant},
 };
 
-use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use futures_util::TryStreamExt as _;
 use parking_lot::Mutex;
 use sqlx::{MySql, Row as _};
 
 use super::{
-    AtConnection, AtPool, Branch, Statement, Step, codes, connection::PooledConnection,
-    error_number, session,
+    AtConnection, AtPool, Branch, Statement, codes, connection::PooledConnection, error_number,
+    session,
 };
 use crate::{clock, limits, registrar::RowCheck, store::dialect::Steps};
 
@@ -25,7 +25,10 @@ use crate::{clock, limits, registrar::RowCheck, store::dialect::Steps};
 pub(super) struct Turns(Mutex<HashMap<u64, Instant>>);
 
 impl Turns {
-    fn note(&self, queue: &str) {
+    fn note_if_waited(&self, queue: &str, began: Instant) {
+        if clock::now().saturating_duration_since(began) < limits::BLOCKED_AFTER {
+            return;
+        }
         let mut turns = self.0.lock();
         if turns.len() >= limits::MAX_REMEMBERED_TABLES {
             turns.clear();
@@ -65,18 +68,29 @@ impl AtConnection {
 impl<'c> Waiter<'c> {
     /// Runs a statement unchanged, for as long as it stays in its queue.
     pub(super) fn fetch_many(mut self, statement: Statement) -> Steps<'c, MySql> {
-        let run = async move {
+        Box::pin(sqlx_core::try_stream! {
+            let queue = statement.sql.as_str();
             loop {
                 let began = clock::now();
-                let steps = self.pooled.fetch_many(statement.clone());
-                let done: Result<Vec<Step>, sqlx::Error> = steps.try_collect().await;
-                let (queue, error) = (statement.sql.as_str(), done.as_ref().err());
-                if !self.stays_in_queue(queue, began, error).await {
-                    return done.map(|steps| stream::iter(steps).map(Ok::<Step, sqlx::Error>));
+                let mut steps = self.pooled.fetch_many(statement.clone());
+                let error = match steps.try_next().await {
+                    Err(error) => error,
+                    Ok(mut next) => {
+                        self.pool.turns().note_if_waited(queue, began);
+                        while let Some(step) = next {
+                            r#yield!(step);
+                            next = steps.try_next().await?;
+                        }
+                        return Ok(());
+                    }
+                };
+                drop(steps);
+                // The timeout does not take back assignments to user variables.
+                if queue.contains(":=") || !self.stays_in_queue(queue, began, Some(&error)).await {
+                    return Err(error);
                 }
             }
-        };
-        stream::once(run).try_flatten().boxed()
+        })
     }
 
     /// Follows each run of a statement that locks rows. Returns whether to run it again, because it
@@ -88,13 +102,11 @@ impl<'c> Waiter<'c> {
         began: Instant,
         error: Option<&sqlx::Error>,
     ) -> bool {
-        let waited = clock::now().saturating_duration_since(began);
         let Some(error) = error else {
-            if waited >= limits::BLOCKED_AFTER {
-                self.pool.turns().note(queue);
-            }
+            self.pool.turns().note_if_waited(queue, began);
             return false;
         };
+        let waited = clock::now().saturating_duration_since(began);
         // NOWAIT, and a shorter timeout that the application has chosen, give the same error.
         let limit = Duration::from_secs(self.pool.lock_wait().as_secs().max(1));
         error_number(error) == Some(codes::LOCK_WAIT_TIMEOUT)

@@ -176,7 +176,8 @@ const FACTS: &str = "
 SELECT (SELECT relnamespace::regnamespace::text FROM pg_catalog.pg_class WHERE oid = 'undo_log'::regclass),
        CASE WHEN current_setting('is_superuser') = 'off' THEN current_user::text END,
        to_regproc('accede_is_undecided') IS NOT NULL AND to_regproc('accede_capture.table_keys') IS NOT NULL,
-       to_regproc('accede_take_checkpoint') IS NOT NULL,
+       to_regproc('accede_take_checkpoint') IS NOT NULL AND to_regproc('accede_undecided') IS NOT NULL
+         AND has_table_privilege(to_regclass('accede_checkpoint'), 'SELECT') IS TRUE,
        CASE WHEN to_regnamespace('accede_capture') IS NULL
               THEN 'the capture is not installed in this database; run `accede schema capture URL`'
             WHEN to_regproc('accede_capture.take_local') IS NULL

@@ -317,7 +317,16 @@ async fn long_snapshot_does_not_slow_ordinary_writes_down() -> Result<()> {
         assert_eq!(client.answer().await?, "error 40001, idle");
     }
 
-    // A checkpoint from another server's dump hides nothing.
+    // Neither a replicated record nor a checkpoint from another server's dump hides anything.
+    let find = "SELECT xid FROM accede_undecided()";
+    direct
+        .ok(&[
+            "BEGIN; SET LOCAL session_replication_role = replica",
+            "INSERT INTO undo_log VALUES (1, 1, '', 0, now(), '{1}', NULL, 3)",
+        ])
+        .await?;
+    assert_eq!(direct.run(find).await?, "row 1, SELECT 1, open");
+    direct.ok(&["ROLLBACK"]).await?;
     direct
         .ok(&[
             "BEGIN",
@@ -325,8 +334,7 @@ async fn long_snapshot_does_not_slow_ordinary_writes_down() -> Result<()> {
             "INSERT INTO undo_log VALUES (1, 1, '', 0, now(), '{1}')",
         ])
         .await?;
-    let found = direct.run("SELECT xid FROM accede_undecided()").await?;
-    assert_eq!(found, "row 1, SELECT 1, open");
+    assert_eq!(direct.run(find).await?, "row 1, SELECT 1, open");
     Ok(())
 }
 
