@@ -66,7 +66,7 @@ impl XidPool {
         T: Send + 'static,
         F: FnOnce(&mut PgConnection) -> T + Send + 'static,
     {
-        let (pool, caller) = (self.clone(), context::current());
+        let (pool, caller) = (self.clone(), context::stored());
         let blocking = move || context::sync_scope(caller, || Ok(work(&mut *pool.get()?)));
         match tokio::task::spawn_blocking(blocking).await {
             Ok(result) => result,

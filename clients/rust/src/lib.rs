@@ -13,14 +13,20 @@ pub mod diesel;
 #[cfg(feature = "tokio-postgres")]
 pub mod tokio_postgres;
 
+use accede_link::context::{self, part::Written};
+
 /// Returns the statement that tells the proxy the current task's XID, or that it has none.
 ///
 /// For drivers without a module here: run it on its own each time a task takes a connection.
 #[must_use]
 pub fn set_xid_statement() -> String {
     // A saga step knows its XID, but must not join that transaction.
-    match accede_link::context::joinable() {
-        Some(context) => format!("SET accede.xid = '{}'", context.xid()),
+    match context::joinable() {
+        Some(context) => {
+            context.note_written(Written::Maybe);
+            format!("SET accede.xid = '{}'", context.xid())
+        }
+        None if context::is_local() => "SET accede.xid = 'local'".to_owned(),
         None => "SET accede.xid = ''".to_owned(),
     }
 }

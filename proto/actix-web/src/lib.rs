@@ -22,7 +22,7 @@ use std::{
 use accede_link::{
     context::{TransactionContext, sync_scope},
     propagate::{
-        Admitted, DEADLINE_HEADER, JOINED_HEADER, ROLLBACK_ONLY_HEADER, Refusal, XID_HEADER,
+        Admitted, CONTEXT_HEADER, DEADLINE_HEADER, Ending, Refusal, WithoutXid, XID_HEADER,
         XID_HEADER_SEATA,
     },
 };
@@ -44,7 +44,7 @@ use futures_util::future::LocalBoxFuture;
 /// [doomed](accede_link::context::doom) the transaction, a successful response is replaced with HTTP 424.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct IncomingXid {
-    strict: bool,
+    without_xid: WithoutXid,
 }
 
 impl IncomingXid {
@@ -58,7 +58,16 @@ impl IncomingXid {
     /// TRACE. Recommended for services whose writes must be transactional.
     #[must_use]
     pub fn strict() -> Self {
-        Self { strict: true }
+        let without_xid = WithoutXid::Refuse;
+        Self { without_xid }
+    }
+
+    /// Runs a request without the headers inside [`local`](accede_link::context::local), as
+    /// [`new`](Self::new) does at [safety level](accede_link::safety) 1.
+    #[must_use]
+    pub fn local() -> Self {
+        let without_xid = WithoutXid::Local;
+        Self { without_xid }
     }
 }
 
@@ -74,8 +83,8 @@ where
     type Future = Ready<Result<Self::Transform, ()>>;
 
     fn new_transform(&self, inner: S) -> Self::Future {
-        let strict = self.strict;
-        ready(Ok(IncomingXidService { inner, strict }))
+        let without_xid = self.without_xid;
+        ready(Ok(IncomingXidService { inner, without_xid }))
     }
 }
 
@@ -83,7 +92,7 @@ where
 #[derive(Debug)]
 pub struct IncomingXidService<S> {
     inner: S,
-    strict: bool,
+    without_xid: WithoutXid,
 }
 
 impl<S, B> Service<ServiceRequest> for IncomingXidService<S>
@@ -98,29 +107,28 @@ where
     forward_ready!(inner);
 
     fn call(&self, request: ServiceRequest) -> Self::Future {
-        let mut admitted = match admit(&request, self.strict) {
+        let mut admitted = match admit(&request, self.without_xid) {
             Ok(admitted) => admitted,
             Err(refusal) => return Box::pin(ready(Ok(request.into_response(refuse(&refusal))))),
         };
         let response = admitted.call(|| self.inner.call(request));
         Box::pin(async move {
             let response = response.await?;
-            let doomed = admitted.doomed();
-            let mut response = match &doomed {
-                Some(refusal) if response.status().as_u16() < 400 => {
-                    response.into_response(refuse(refusal))
-                }
-                _ => {
+            let verdict = admitted.conclude(Ending::of_status(response.status().as_u16()));
+            let mut response = match &verdict.refusal {
+                Some(refusal) => response.into_response(refuse(refusal)),
+                None => {
                     response.map_body(|_, body| ScopedBody(body.boxed(), admitted.context).boxed())
                 }
             };
-            if let Some(xid) = admitted.joined() {
-                let name = HeaderName::from_static(JOINED_HEADER);
-                response.headers_mut().insert(name, xid);
+            if verdict.is_final {
+                *response.response_mut().status_mut() = StatusCode::FAILED_DEPENDENCY;
             }
-            if doomed.is_some() {
-                let name = HeaderName::from_static(ROLLBACK_ONLY_HEADER);
-                response.headers_mut().insert(name, HeaderValue::from(1));
+            for (name, value) in verdict.headers {
+                if let Ok(value) = HeaderValue::try_from(value) {
+                    let name = HeaderName::from_static(name);
+                    response.headers_mut().insert(name, value);
+                }
             }
             Ok(response)
         })
@@ -129,9 +137,14 @@ where
 
 /// Reads the request's transaction. The method and headers are converted first, because actix-web
 /// has its own versions of the HTTP types.
-fn admit(request: &ServiceRequest, strict: bool) -> Result<Admitted, Refusal> {
+fn admit(request: &ServiceRequest, without_xid: WithoutXid) -> Result<Admitted, Refusal> {
     let mut headers = http::HeaderMap::new();
-    for name in [XID_HEADER, XID_HEADER_SEATA, DEADLINE_HEADER] {
+    for name in [
+        XID_HEADER,
+        XID_HEADER_SEATA,
+        DEADLINE_HEADER,
+        CONTEXT_HEADER,
+    ] {
         let values = request.headers().get_all(name);
         for value in values.flat_map(|value| http::HeaderValue::from_bytes(value.as_bytes())) {
             headers.append(name, value);
@@ -142,7 +155,7 @@ fn admit(request: &ServiceRequest, strict: bool) -> Result<Admitted, Refusal> {
         .as_str()
         .parse()
         .unwrap_or(http::Method::POST);
-    Admitted::read(&method, &headers, strict)
+    Admitted::read((&method, request.path()), &headers, without_xid)
 }
 
 fn refuse(refusal: &Refusal) -> HttpResponse {

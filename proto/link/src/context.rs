@@ -4,7 +4,13 @@
 //! [`spawn_in_transaction`] to pass it to a new task, and [`carry`] to attach it to a future that
 //! runs elsewhere.
 
+#[doc(hidden)]
+pub mod attempt;
 mod doom;
+#[doc(hidden)]
+pub mod part;
+#[doc(hidden)]
+pub mod rollback;
 
 use std::{future::Future, time::Duration};
 
@@ -25,11 +31,19 @@ tokio::task_local! {
 }
 
 /// The transaction that is active in a task.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Eq)]
 pub struct TransactionContext {
     xid: Xid,
     deadline: Option<Instant>,
     role: Role,
+    /// The number of the [part](part::Part) that work reports to, or zero.
+    part: u64,
+}
+
+impl PartialEq for TransactionContext {
+    fn eq(&self, other: &Self) -> bool {
+        (self.xid, self.deadline, self.role) == (other.xid, other.deadline, other.role)
+    }
 }
 
 /// How a task relates to its transaction.
@@ -37,8 +51,13 @@ pub struct TransactionContext {
 enum Role {
     Member,
     Step,
-    /// The task runs outside the transaction, which waits for it. Callers never see such a context.
-    Suspended,
+    /// The task runs outside any transaction. Callers never see such a context.
+    Outside {
+        /// Whether the context's XID is that of a transaction which waits for the task.
+        is_awaited: bool,
+        /// Whether it runs inside [`local`].
+        is_local: bool,
+    },
 }
 
 impl TransactionContext {
@@ -49,7 +68,25 @@ impl TransactionContext {
             xid,
             deadline: None,
             role: Role::Member,
+            part: 0,
         }
+    }
+
+    /// Creates the context for code outside any transaction, for which `waiting` may wait.
+    pub(crate) fn outside(waiting: Option<Xid>, is_local: bool) -> Self {
+        let is_awaited = waiting.is_some();
+        let xid = waiting.or(Xid::from_u64(1)).expect("1 is a valid XID");
+        Self {
+            role: Role::Outside {
+                is_awaited,
+                is_local,
+            },
+            ..Self::new(xid)
+        }
+    }
+
+    fn is_inside(&self) -> bool {
+        !matches!(self.role, Role::Outside { .. })
     }
 
     /// Creates the context for code that runs or compensates a saga step.
@@ -137,17 +174,37 @@ pub fn current() -> Option<TransactionContext> {
 /// Returns the transaction that the enclosing `scope` call set, or `Some(None)` if that call
 /// deliberately set none. Returns `None` outside any `scope` call, as after `tokio::spawn`.
 pub(crate) fn in_scope() -> Option<Option<TransactionContext>> {
-    let is_active = |context: &TransactionContext| context.role != Role::Suspended;
-    CURRENT.try_with(|context| context.filter(is_active)).ok()
+    let inside = |context: &Option<_>| context.filter(TransactionContext::is_inside);
+    CURRENT.try_with(inside).ok()
+}
+
+/// Like [`current`], but includes what [`local`] and [`suspend`] have set. The result is good only for
+/// [`scope`] and [`sync_scope`].
+#[doc(hidden)]
+#[must_use]
+pub fn stored() -> Option<TransactionContext> {
+    CURRENT.try_with(|context| *context).ok()?
 }
 
 /// Returns the XID of the transaction that waits for the current task, even inside [`suspend`].
 #[doc(hidden)]
 #[must_use]
 pub fn waiting_xid() -> Option<Xid> {
-    CURRENT
-        .try_with(|context| Some(context.as_ref()?.xid))
-        .ok()?
+    let context = stored()?;
+    let is_alone = matches!(
+        context.role,
+        Role::Outside {
+            is_awaited: false,
+            ..
+        }
+    );
+    (!is_alone).then_some(context.xid)
+}
+
+/// Returns true inside [`local`], unless a transaction has begun there.
+#[must_use]
+pub fn is_local() -> bool {
+    stored().is_some_and(|context| matches!(context.role, Role::Outside { is_local: true, .. }))
 }
 
 /// Returns the current task's transaction if it can be joined. A saga step cannot join its own
@@ -185,7 +242,7 @@ pub fn scope<F: Future>(context: Option<TransactionContext>, future: F) -> Scope
 
 /// Returns a log span with the transaction's XID, or the caller's span if that already has the XID.
 pub(crate) fn span(context: Option<TransactionContext>) -> Span {
-    match context {
+    match context.filter(TransactionContext::is_inside) {
         Some(TransactionContext { xid, .. }) if current_xid() != Some(xid) => {
             tracing::info_span!("transaction", %xid)
         }
@@ -201,23 +258,35 @@ pub fn sync_scope<R>(context: Option<TransactionContext>, f: impl FnOnce() -> R)
 
 /// Runs `future` outside any transaction. The caller's transaction resumes afterward.
 pub fn suspend<F: Future>(future: F) -> Scoped<F> {
-    let suspended = waiting_xid().map(|xid| TransactionContext {
-        role: Role::Suspended,
-        ..xid.into()
-    });
-    CURRENT.scope(suspended, future).instrument(Span::current())
+    scope(
+        Some(TransactionContext::outside(waiting_xid(), false)),
+        future,
+    )
+}
+
+/// Runs `future` as ordinary work, whose writes are final and survive any global rollback.
+///
+/// Unlike in [`suspend`], it may write through a pool that requires a transaction. Its commits wait
+/// for rows that a global transaction may still undo, so it must not write a row that the caller's
+/// transaction has written.
+pub fn local<F: Future>(future: F) -> Scoped<F> {
+    scope(
+        Some(TransactionContext::outside(waiting_xid(), true)),
+        future,
+    )
 }
 
 /// Attaches the caller's context, even an empty one, to a future that runs elsewhere, such as in a
 /// `JoinSet`, a worker pool or a stream.
 pub fn carry<F: Future>(future: F) -> Scoped<F> {
-    scope(current(), future)
+    scope(stored(), future)
 }
 
 /// Spawns a task in the caller's transaction.
 ///
 /// The transaction does not wait for the task. Await the handle before the transaction ends, or the
-/// task's writes are refused as too late.
+/// task's writes are refused as too late. At [safety level](crate::safety) 1, the transaction then
+/// rolls back.
 ///
 /// # Errors
 /// [`NoTransaction`] if the caller has no transaction. The task is not spawned.
@@ -230,7 +299,13 @@ where
     F::Output: Send + 'static,
 {
     let context = require()?;
-    Ok(tokio::spawn(scope(Some(context), future)))
+    let work = context.begin_harmless_work("a task from `spawn_in_transaction`");
+    // Boxed, because an async block would otherwise hold the future twice.
+    let future = Box::pin(scope(Some(context), future));
+    Ok(tokio::spawn(async move {
+        let _work = work;
+        future.await
+    }))
 }
 
 #[cfg(test)]
@@ -267,6 +342,18 @@ mod tests {
             assert_eq!(kept.await.expect("no panic"), Some(xid(7)));
             let carried = tokio::spawn(carry(async { current_xid() }));
             assert_eq!(carried.await.expect("no panic"), Some(xid(7)));
+        })
+        .await;
+    }
+
+    #[tokio::test]
+    async fn local_hides_the_transaction_and_can_be_carried() {
+        let seen = async || (current_xid(), waiting_xid(), is_local());
+        assert_eq!(local(seen()).await, (None, None, true));
+        scope(Some(xid(7).into()), async {
+            assert_eq!(suspend(seen()).await, (None, Some(xid(7)), false));
+            let carried = local(async { tokio::spawn(carry(seen())).await }).await;
+            assert_eq!(carried.expect("no panic"), (None, Some(xid(7)), true));
         })
         .await;
     }

@@ -5,9 +5,12 @@ mod clock;
 pub mod context;
 mod endpoint;
 #[doc(hidden)]
+pub mod foreign_error;
+#[doc(hidden)]
 pub mod idempotency;
 pub mod propagate;
 pub mod reason;
+pub mod safety;
 pub mod session;
 pub mod trace;
 

@@ -1,35 +1,135 @@
 //! The request handling that the server middleware of all frameworks shares.
 
-use http::{HeaderMap, Method};
+use http::{HeaderMap, Method, StatusCode};
+use tonic::Code;
 
 use super::{
-    headers,
+    JOINED_HEADER, ROLLBACK_ONLY_HEADER, WRITTEN_HEADER, headers,
     refusal::{Refusal, needs_transaction},
 };
-use crate::context::{DoomWatch, Scoped, TransactionContext, scope, span, sync_scope};
+use crate::{
+    context::{
+        DoomWatch, Scoped, TransactionContext,
+        part::{Part, Summary, Written},
+        rollback, scope, span, sync_scope,
+    },
+    safety::{self, Slip},
+};
 
-/// A request whose transaction headers were accepted.
+/// What a server does with a request that has no XID.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum WithoutXid {
+    /// Runs it outside any transaction, which at safety level 1 means `Local`.
+    #[default]
+    Outside,
+    /// Runs it inside [`local`](crate::context::local).
+    Local,
+    /// Refuses it if it may write.
+    Refuse,
+}
+
+/// How a handler has ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Ending {
+    /// With a success.
+    Success,
+    /// With an error that the caller may accept, such as 404.
+    Refusal,
+    /// With an error after which clients and gateways repeat a request.
+    Failure,
+}
+
+impl Ending {
+    /// Classifies an HTTP status.
+    #[must_use]
+    pub fn of_status(status: u16) -> Self {
+        match status {
+            408 | 429 | 500.. => Self::Failure,
+            400.. => Self::Refusal,
+            _ => Self::Success,
+        }
+    }
+
+    pub(super) fn of_response(status: StatusCode, code: Option<Code>) -> Self {
+        match code {
+            None | Some(Code::Ok) => Self::of_status(status.as_u16()),
+            Some(
+                Code::Unknown
+                | Code::Internal
+                | Code::Unavailable
+                | Code::DataLoss
+                | Code::DeadlineExceeded
+                | Code::Unimplemented
+                | Code::Cancelled
+                | Code::ResourceExhausted,
+            ) => Self::Failure,
+            Some(_) => Self::Refusal,
+        }
+    }
+}
+
+/// What the middleware must do with the handler's response.
+#[derive(Debug, Default)]
+pub struct Verdict {
+    /// The error that replaces a success.
+    pub refusal: Option<Refusal>,
+    /// The status must become 424 or `ABORTED`, which nothing repeats.
+    pub is_final: bool,
+    /// The headers to add.
+    pub headers: Vec<(&'static str, String)>,
+}
+
+/// A request whose transaction headers were accepted. Dropping it without a
+/// [verdict](Self::conclude) counts as a failure of the request.
 #[derive(Debug)]
 pub struct Admitted {
-    /// The request's transaction, if any.
+    /// The context in which the handler and its response body run.
     pub context: Option<TransactionContext>,
-    watch: Option<DoomWatch>,
+    joined: Option<Joined>,
+}
+
+#[derive(Debug)]
+struct Joined {
+    part: Part,
+    watch: DoomWatch,
+    /// The request's method and path.
+    name: String,
 }
 
 impl Admitted {
-    /// Reads a request's transaction. `strict` refuses a request that needs one and has none.
+    /// Reads a request's transaction.
     ///
     /// # Errors
     /// The response to send instead of calling the handler.
-    pub fn read(method: &Method, headers: &HeaderMap, strict: bool) -> Result<Self, Refusal> {
+    pub fn read(
+        (method, path): (&Method, &str),
+        headers: &HeaderMap,
+        without_xid: WithoutXid,
+    ) -> Result<Self, Refusal> {
+        let is_strict = without_xid == WithoutXid::Refuse;
         let context = match headers::read(headers) {
-            Ok(None) if strict && needs_transaction(method, headers) => Err(Refusal::Outside),
+            Ok(None) if is_strict && needs_transaction(method, headers) => Err(Refusal::Outside),
             context => context.map_err(Refusal::from),
         };
         let context =
             context.inspect_err(|refusal| tracing::warn!(%refusal, "refused a request"))?;
-        let watch = context.map(|context| DoomWatch::new(context.xid()));
-        Ok(Self { context, watch })
+        let Some(context) = context else {
+            let is_local = (without_xid == WithoutXid::Local || safety::is_on())
+                && !headers::has_lost_context(headers);
+            return Ok(Self {
+                context: is_local.then(|| TransactionContext::outside(None, true)),
+                joined: None,
+            });
+        };
+        let part = Part::open(context);
+        Ok(Self {
+            context: Some(part.context()),
+            joined: Some(Joined {
+                part,
+                watch: DoomWatch::new(context.xid()),
+                name: format!("{method} {path}"),
+            }),
+        })
     }
 
     /// Calls the handler in the transaction.
@@ -39,16 +139,61 @@ impl Admitted {
         span(context).in_scope(|| sync_scope(context, || scope(context, handler())))
     }
 
-    /// Returns the error that replaces a successful response, if the transaction was marked
-    /// rollback-only while the handler ran.
-    pub fn doomed(&mut self) -> Option<Refusal> {
-        let (xid, reason) = (self.context?.xid(), self.watch.take()?.reason()?);
-        Some(Refusal::Doomed { xid, reason })
-    }
+    /// Ends the request's part in its transaction.
+    pub fn conclude(&mut self, ending: Ending) -> Verdict {
+        let Some(joined) = self.joined.take() else {
+            return Verdict::default();
+        };
+        let (xid, summary) = (joined.part.context().xid(), joined.part.close());
+        let is_final = joined.roll_back_if_written(&summary, ending) && ending == Ending::Failure;
+        // Without the level, a slip that the caller sees as an error deserves no warning.
+        let checks_slips = ending == Ending::Success || safety::is_on();
+        let slip = || checks_slips.then(|| summary.refusal()).flatten();
+        let reason = joined.watch.reason().or_else(|| slip().map(Into::into));
 
-    /// The value of the response's [`JOINED_HEADER`](super::JOINED_HEADER), in the framework's type.
-    #[must_use]
-    pub fn joined<V: TryFrom<String>>(&self) -> Option<V> {
-        self.context?.xid().to_string().try_into().ok()
+        let mut headers = vec![(JOINED_HEADER, xid.to_string())];
+        if reason.is_some() {
+            headers.push((ROLLBACK_ONLY_HEADER, "1".to_owned()));
+        }
+        // A caller with all checks would roll back on this header, so it needs the level.
+        if safety::is_on() && summary.written != Written::Maybe {
+            let written = u8::from(summary.written == Written::Yes);
+            headers.push((WRITTEN_HEADER, written.to_string()));
+        }
+        let refusal = reason.filter(|_| ending == Ending::Success);
+        Verdict {
+            refusal: refusal.map(|reason| Refusal::Doomed { xid, reason }),
+            is_final,
+            headers,
+        }
+    }
+}
+
+impl Drop for Admitted {
+    fn drop(&mut self) {
+        if let Some(joined) = self.joined.take() {
+            joined.roll_back_if_written(&joined.part.close(), Ending::Failure);
+        }
+    }
+}
+
+impl Joined {
+    /// A client or a gateway that repeats a failed request hides the failure from the caller, so the
+    /// coordinator must hear of it from here.
+    fn roll_back_if_written(&self, summary: &Summary, ending: Ending) -> bool {
+        let (slip, how) = match (ending, summary.written) {
+            (Ending::Failure, Written::Yes) => (Slip::ErrorAfterWrite, "wrote, and then failed"),
+            (Ending::Failure, Written::Maybe) => {
+                (Slip::ErrorAfterWrite, "may have written, and then failed")
+            }
+            (Ending::Refusal, Written::Yes) => (
+                Slip::RefusalAfterWrite,
+                "wrote, and then refused the request",
+            ),
+            _ => return false,
+        };
+        let xid = self.part.context().xid();
+        let reason = slip.refusal(xid, &format!("{} {how}", self.name));
+        reason.map(|reason| rollback::start(xid, reason)).is_some()
     }
 }

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use accede_proto::{ParseXidError, XID_HEADER, XID_HEADER_SEATA, Xid};
 use http::{HeaderMap, HeaderName, HeaderValue};
+use tonic::{Code, Status};
 
 use crate::context::TransactionContext;
 
@@ -15,6 +16,12 @@ pub const ROLLBACK_ONLY_HEADER: &str = "x-accede-rollback-only";
 
 /// In a response: the XID that the request has joined, by which a caller knows that it arrived.
 pub const JOINED_HEADER: &str = "x-accede-joined";
+
+/// In a response: 1 if the request has written, and 0 if it certainly has not.
+pub const WRITTEN_HEADER: &str = "x-accede-written";
+
+/// Is `none` in a request that may have lost its transaction, and so must not pass for an ordinary one.
+pub const CONTEXT_HEADER: &str = "x-accede-context";
 
 const XID: HeaderName = HeaderName::from_static(XID_HEADER);
 const XID_SEATA: HeaderName = HeaderName::from_static(XID_HEADER_SEATA);
@@ -129,6 +136,27 @@ pub fn read(headers: &HeaderMap) -> Result<Option<TransactionContext>, InvalidHe
         context = context.with_remaining(Duration::from_millis(u64::from(ms)));
     }
     Ok(Some(context))
+}
+
+pub(super) fn write_lost_context(headers: &mut HeaderMap) {
+    headers.insert(CONTEXT_HEADER, HeaderValue::from_static("none"));
+}
+
+pub(super) fn has_lost_context(headers: &HeaderMap) -> bool {
+    has_value(headers, CONTEXT_HEADER, "none")
+}
+
+/// Whether a header has this value. A gateway may have repeated the header, or joined its values.
+pub(super) fn has_value(headers: &HeaderMap, name: &str, wanted: &str) -> bool {
+    let lines = headers.get_all(name).iter().flat_map(HeaderValue::to_str);
+    let mut values = lines.flat_map(|line| line.split(','));
+    values.any(|value| value.trim() == wanted)
+}
+
+/// The gRPC status in a response's headers or trailers.
+pub(super) fn grpc_code(headers: &HeaderMap) -> Option<Code> {
+    let status = headers.get(Status::GRPC_STATUS)?;
+    Some(Code::from_bytes(status.as_bytes()))
 }
 
 fn read_xid(header: &'static str, value: &HeaderValue) -> Result<Xid, InvalidHeader> {

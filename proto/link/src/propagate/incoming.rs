@@ -6,15 +6,15 @@ use std::{
     task::{Context, Poll, ready},
 };
 
-use http::{HeaderValue, Request, Response};
+use http::{HeaderValue, Request, Response, StatusCode};
 use pin_project_lite::pin_project;
-use tonic::server::NamedService;
+use tonic::{Code, Status, server::NamedService};
 use tower_layer::Layer;
 use tower_service::Service;
 
 use super::{
-    Admitted, IncomingBody, JOINED_HEADER, ROLLBACK_ONLY_HEADER,
-    refusal::{Refusal, is_grpc, is_success},
+    Admitted, Ending, IncomingBody, WithoutXid, headers,
+    refusal::{Refusal, is_grpc},
 };
 use crate::context::Scoped;
 
@@ -26,6 +26,9 @@ use crate::context::Scoped;
 ///
 /// If a call made by the handler has [doomed](crate::context::doom) the transaction, a successful
 /// response is replaced with an error: gRPC `ABORTED` or HTTP 424.
+///
+/// At [safety level](crate::safety) 1, this is the same as [`LocalIncomingXidLayer`], and a request
+/// that has written and then fails rolls its transaction back.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct IncomingXidLayer;
 
@@ -34,6 +37,22 @@ impl<S> Layer<S> for IncomingXidLayer {
 
     fn layer(&self, inner: S) -> Self::Service {
         IncomingXid::new(inner)
+    }
+}
+
+/// Like [`IncomingXidLayer`], but runs a request without a transaction inside
+/// [`local`](crate::context::local). So a login can write although the pool requires a transaction.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct LocalIncomingXidLayer;
+
+impl<S> Layer<S> for LocalIncomingXidLayer {
+    type Service = IncomingXid<S>;
+
+    fn layer(&self, inner: S) -> Self::Service {
+        IncomingXid {
+            inner,
+            without_xid: WithoutXid::Local,
+        }
     }
 }
 
@@ -79,8 +98,7 @@ impl<S> Layer<S> for StrictIncomingXidLayer {
 #[derive(Clone, Copy, Debug)]
 pub struct IncomingXid<S> {
     inner: S,
-    /// Whether to refuse requests without a transaction.
-    strict: bool,
+    without_xid: WithoutXid,
 }
 
 impl<S> IncomingXid<S> {
@@ -88,7 +106,7 @@ impl<S> IncomingXid<S> {
     pub fn new(inner: S) -> Self {
         Self {
             inner,
-            strict: false,
+            without_xid: WithoutXid::Outside,
         }
     }
 
@@ -96,7 +114,7 @@ impl<S> IncomingXid<S> {
     pub fn strict(inner: S) -> Self {
         Self {
             inner,
-            strict: true,
+            without_xid: WithoutXid::Refuse,
         }
     }
 }
@@ -119,7 +137,8 @@ where
 
     fn call(&mut self, request: Request<ReqBody>) -> Self::Future {
         let grpc = is_grpc(request.headers());
-        let state = match Admitted::read(request.method(), request.headers(), self.strict) {
+        let line = (request.method(), request.uri().path());
+        let state = match Admitted::read(line, request.headers(), self.without_xid) {
             Ok(admitted) => State::Run {
                 future: admitted.call(|| self.inner.call(request)),
                 admitted,
@@ -164,17 +183,24 @@ where
             StateProject::Run { future, admitted } => (ready!(future.poll(cx))?, admitted),
             StateProject::Refuse { refusal } => return Poll::Ready(Ok(refusal.to_response(grpc))),
         };
-        let doomed = admitted.doomed();
-        let mut response = match &doomed {
-            Some(refusal) if is_success(&response, grpc) => refusal.to_response(grpc),
-            _ => response.map(|body| IncomingBody::handler(body, admitted.context)),
+        let code = headers::grpc_code(response.headers()).filter(|_| grpc);
+        let verdict = admitted.conclude(Ending::of_response(response.status(), code));
+        let mut response = match &verdict.refusal {
+            Some(refusal) => refusal.to_response(grpc),
+            None => response.map(|body| IncomingBody::handler(body, admitted.context)),
         };
-        if let Some(xid) = admitted.joined() {
-            response.headers_mut().insert(JOINED_HEADER, xid);
+        if verdict.is_final && code.is_some() {
+            let (headers, aborted) = (response.headers_mut(), i32::from(Code::Aborted));
+            headers.insert(Status::GRPC_STATUS, aborted.into());
+            // The details repeat the code, and clients refuse a mismatch.
+            headers.remove(Status::GRPC_STATUS_DETAILS);
+        } else if verdict.is_final {
+            *response.status_mut() = StatusCode::FAILED_DEPENDENCY;
         }
-        if doomed.is_some() {
-            let headers = response.headers_mut();
-            headers.insert(ROLLBACK_ONLY_HEADER, HeaderValue::from(1));
+        for (name, value) in verdict.headers {
+            if let Ok(value) = HeaderValue::try_from(value) {
+                response.headers_mut().insert(name, value);
+            }
         }
         Poll::Ready(Ok(response))
     }

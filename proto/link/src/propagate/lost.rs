@@ -3,10 +3,11 @@
 use std::collections::BTreeSet;
 
 use accede_proto::Xid;
-use http::Method;
+use http::{HeaderMap, Method};
 use parking_lot::Mutex;
 use tokio::task;
 
+use super::refusal::needs_transaction;
 use crate::context::{in_scope, is_open_here};
 
 /// Maximum number of routes (method and path) to warn about, once each. The limit prevents endless
@@ -47,6 +48,13 @@ impl Origin {
     pub(super) fn lost(self) -> Option<Xid> {
         let lost = in_scope().is_none() && self.task != task::try_id() && is_open_here(self.xid);
         lost.then_some(self.xid)
+    }
+}
+
+/// Warns about a request that may write, if its task has no context at all.
+pub(super) fn warn_outside_any_scope(method: &Method, path: &str, headers: &HeaderMap) {
+    if in_scope().is_none() && needs_transaction(method, headers) {
+        warn(method, path, None);
     }
 }
 

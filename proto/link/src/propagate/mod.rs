@@ -19,7 +19,8 @@
 //! |---|---|---|
 //! | servers | [`IncomingXidLayer`] | [`StrictIncomingXidLayer`]: refuses requests without a transaction |
 //! | actix-web servers | in the crate `accede-actix-web` | the same |
-//! | tower and tonic clients | [`OutgoingXidLayer`] | [`StrictOutgoingXidLayer`]: an error status causes a rollback |
+//! | tonic clients | [`OutgoingXid`] | [`StrictGrpcXid`]: an error status causes a rollback |
+//! | other tower clients | [`OutgoingXidLayer`] | [`StrictOutgoingXidLayer`]: an error status causes a rollback |
 //! | reqwest | `OutgoingXidMiddleware` | `StrictOutgoingXidMiddleware`: an error status causes a rollback |
 //!
 //! Any caller that can send these headers can join a transaction, so use the layer only on services
@@ -27,6 +28,7 @@
 
 mod admitted;
 mod body;
+mod call;
 mod headers;
 mod incoming;
 mod lost;
@@ -34,21 +36,26 @@ mod outgoing;
 mod refusal;
 #[cfg(feature = "reqwest")]
 mod reqwest_client;
+mod strict_grpc;
 mod strict_outgoing;
 
 pub use accede_proto::{XID_HEADER, XID_HEADER_SEATA};
 pub use body::IncomingBody;
 pub use headers::{
-    DEADLINE_HEADER, InvalidHeader, JOINED_HEADER, ROLLBACK_ONLY_HEADER, read, remove, write,
+    CONTEXT_HEADER, DEADLINE_HEADER, InvalidHeader, JOINED_HEADER, ROLLBACK_ONLY_HEADER,
+    WRITTEN_HEADER, read, remove, write,
 };
-pub use incoming::{IncomingFuture, IncomingXid, IncomingXidLayer, StrictIncomingXidLayer};
+pub use incoming::{
+    IncomingFuture, IncomingXid, IncomingXidLayer, LocalIncomingXidLayer, StrictIncomingXidLayer,
+};
 pub use outgoing::{OutgoingXid, OutgoingXidLayer};
 pub(crate) use refusal::plain_response;
 #[cfg(feature = "reqwest")]
 pub use reqwest_client::{OutgoingXidMiddleware, StrictOutgoingXidMiddleware};
+pub use strict_grpc::StrictGrpcXid;
 pub use strict_outgoing::{StrictOutgoingFuture, StrictOutgoingXid, StrictOutgoingXidLayer};
 #[doc(hidden)]
 pub use {
-    admitted::Admitted,
+    admitted::{Admitted, Ending, Verdict, WithoutXid},
     refusal::{Refusal, is_grpc},
 };

@@ -1,6 +1,9 @@
 //! Client middleware that adds the transaction headers to each request.
 
-use std::task::{Context, Poll};
+use std::{
+    sync::Once,
+    task::{Context, Poll},
+};
 
 use http::Request;
 use tower_layer::Layer;
@@ -9,8 +12,12 @@ use tower_service::Service;
 use super::{
     headers,
     lost::{self, Origin},
+    refusal::needs_transaction,
 };
-use crate::context;
+use crate::{
+    context::{self, part::Written},
+    safety,
+};
 
 /// Propagates the current transaction with every request.
 ///
@@ -20,7 +27,8 @@ use crate::context;
 /// If a client is cloned inside a transaction and then used in a task without one while that
 /// transaction is still open, `tokio::spawn` has lost the context. The client then logs a warning,
 /// once per path. [`StrictOutgoingXidLayer`](super::StrictOutgoingXidLayer) detects more such cases
-/// and also checks responses.
+/// and also checks responses, as [`StrictGrpcXid`](super::StrictGrpcXid) does for tonic. This layer
+/// cannot see responses, even at [safety level](crate::safety) 1.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct OutgoingXidLayer;
 
@@ -35,7 +43,7 @@ impl<S> Layer<S> for OutgoingXidLayer {
 /// A client that propagates the current transaction. Created by [`OutgoingXidLayer`].
 #[derive(Debug)]
 pub struct OutgoingXid<S> {
-    inner: S,
+    pub(super) inner: S,
     origin: Option<Origin>,
 }
 
@@ -45,6 +53,12 @@ impl<S> OutgoingXid<S> {
         Self {
             inner,
             origin: None,
+        }
+    }
+
+    pub(super) fn warn_if_lost<B>(&self, request: &Request<B>) {
+        if let Some(xid) = self.origin.and_then(Origin::lost) {
+            lost::warn(request.method(), request.uri().path(), Some(xid));
         }
     }
 }
@@ -75,10 +89,26 @@ where
     }
 
     fn call(&mut self, mut request: Request<B>) -> Self::Future {
-        if let Some(xid) = self.origin.and_then(Origin::lost) {
-            lost::warn(request.method(), request.uri().path(), Some(xid));
+        self.warn_if_lost(&request);
+        if let Some(context) = context::joinable() {
+            headers::write(request.headers_mut(), Some(context));
+            if needs_transaction(request.method(), request.headers()) {
+                context.note_written(Written::Maybe);
+                warn_that_responses_are_unchecked();
+            }
         }
-        headers::write(request.headers_mut(), context::current());
         self.inner.call(request)
+    }
+}
+
+fn warn_that_responses_are_unchecked() {
+    static WARNED: Once = Once::new();
+    if safety::is_on() {
+        WARNED.call_once(|| {
+            tracing::warn!(
+                "OutgoingXid cannot see responses, so the safety level does not cover its calls; \
+                 use StrictGrpcXid for gRPC, and StrictOutgoingXidLayer for HTTP"
+            );
+        });
     }
 }

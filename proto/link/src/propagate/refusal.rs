@@ -78,15 +78,3 @@ pub fn is_grpc(headers: &HeaderMap) -> bool {
 pub(super) fn needs_transaction(method: &Method, headers: &HeaderMap) -> bool {
     !method.is_safe() || is_grpc(headers)
 }
-
-/// Whether the caller would treat the response as a success.
-pub(super) fn is_success<B>(response: &Response<B>, grpc: bool) -> bool {
-    let status = response.status();
-    let refused = |code: &HeaderValue| code.as_bytes() != b"0";
-    let refused = grpc
-        && response
-            .headers()
-            .get(Status::GRPC_STATUS)
-            .is_some_and(refused);
-    !(status.is_client_error() || status.is_server_error() || refused)
-}

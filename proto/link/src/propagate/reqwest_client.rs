@@ -4,14 +4,18 @@ use http::Extensions;
 use reqwest::{Request, Response, StatusCode};
 use reqwest_middleware::{Middleware, Next};
 
-use super::{headers, strict_outgoing::Rule};
-use crate::context;
+use super::{
+    call::{Call, OnError},
+    lost,
+    strict_outgoing::Rule,
+};
 
 /// Propagates the current transaction with every request of a
 /// `reqwest_middleware::ClientWithMiddleware`.
 ///
 /// reqwest returns `Ok` for a response with an error status. Call `error_for_status()`, or use
-/// [`StrictOutgoingXidMiddleware`], which catches the error even if you forget to.
+/// [`StrictOutgoingXidMiddleware`], which catches the error even if you forget to. At
+/// [safety level](crate::safety) 1, this one does too.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct OutgoingXidMiddleware;
 
@@ -19,12 +23,11 @@ pub struct OutgoingXidMiddleware;
 impl Middleware for OutgoingXidMiddleware {
     async fn handle(
         &self,
-        mut request: Request,
+        request: Request,
         extensions: &mut Extensions,
         next: Next<'_>,
     ) -> reqwest_middleware::Result<Response> {
-        headers::write(request.headers_mut(), context::current());
-        next.run(request, extensions).await
+        send(request, extensions, next, |_| OnError::Slip).await
     }
 }
 
@@ -43,7 +46,8 @@ impl Middleware for OutgoingXidMiddleware {
 ///     .build();
 /// ```
 ///
-/// Add any retry middleware after this one, so that only the final response counts.
+/// Add any retry middleware before this one, so that this one sees each attempt. A failed attempt
+/// may have written, and a hidden retry would then write twice.
 #[derive(Clone, Debug, Default)]
 pub struct StrictOutgoingXidMiddleware {
     rule: Rule,
@@ -66,14 +70,30 @@ impl Middleware for StrictOutgoingXidMiddleware {
         extensions: &mut Extensions,
         next: Next<'_>,
     ) -> reqwest_middleware::Result<Response> {
-        let path = request.url().path();
-        let call = self.rule.call(request.method(), path, request.headers());
-        let answer = OutgoingXidMiddleware
-            .handle(request, extensions, next)
-            .await?;
-        if let Some(call) = call {
-            call.check_response(answer.status(), answer.headers());
-        }
-        Ok(answer)
+        lost::warn_outside_any_scope(request.method(), request.url().path(), request.headers());
+        send(request, extensions, next, |status| {
+            self.rule.on_error(status)
+        })
+        .await
     }
+}
+
+async fn send(
+    mut request: Request,
+    extensions: &mut Extensions,
+    next: Next<'_>,
+    on_error: impl FnOnce(StatusCode) -> OnError,
+) -> reqwest_middleware::Result<Response> {
+    let (method, path) = (request.method().clone(), request.url().path().to_owned());
+    let call = Call::begin(&method, &path, request.headers_mut());
+    let answer = next.run(request, extensions).await;
+    match (call, &answer) {
+        (Some(call), Ok(answer)) => {
+            let status = answer.status();
+            call.end_with_status(status, on_error(status), answer.headers());
+        }
+        (Some(call), Err(_)) => call.fail(),
+        (None, _) => {}
+    }
+    answer
 }

@@ -7,21 +7,23 @@ use std::{
     task::{Context, Poll, ready},
 };
 
-use accede_proto::Xid;
-use http::{HeaderMap, Method, Request, Response, StatusCode};
+use http::{Request, Response, StatusCode};
 use pin_project_lite::pin_project;
 use tower_layer::Layer;
 use tower_service::Service;
 
-use super::{OutgoingXid, ROLLBACK_ONLY_HEADER, lost, refusal::needs_transaction};
-use crate::context::{doom_transaction, in_scope};
+use super::{
+    OutgoingXid,
+    call::{Call, OnError},
+    lost,
+};
 
 /// Like [`OutgoingXidLayer`](super::OutgoingXidLayer), but a 4xx or 5xx response rolls the
 /// transaction back, regardless of what the calling function returns.
 ///
 /// The commit then fails with a reason that names the call. Use this layer for HTTP clients, which
-/// return `Ok` even if the service refused the request. A failed gRPC call already returns an
-/// `Err`. Wrap a call that is allowed to fail in [`suspend`](crate::context::suspend), and
+/// return `Ok` even if the service refused the request, and [`StrictGrpcXid`](super::StrictGrpcXid)
+/// for gRPC. Wrap a call that is allowed to fail in [`suspend`](crate::context::suspend), and
 /// [allow](Self::allow) any status that you expect.
 ///
 /// The layer also logs a warning, once per path, for mutating requests from tasks that lost their
@@ -84,11 +86,14 @@ where
     }
 
     fn call(&mut self, request: Request<ReqBody>) -> Self::Future {
-        let path = request.uri().path();
-        let call = self.rule.call(request.method(), path, request.headers());
+        self.inner.warn_if_lost(&request);
+        let (mut head, body) = request.into_parts();
+        lost::warn_outside_any_scope(&head.method, head.uri.path(), &head.headers);
+        let call = Call::begin(&head.method, head.uri.path(), &mut head.headers);
         StrictOutgoingFuture {
-            answer: self.inner.call(request),
+            answer: self.inner.inner.call(Request::from_parts(head, body)),
             call,
+            rule: self.rule.clone(),
         }
     }
 }
@@ -100,6 +105,7 @@ pin_project! {
         #[pin]
         answer: F,
         call: Option<Call>,
+        rule: Rule,
     }
 }
 
@@ -112,8 +118,13 @@ where
     fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
         let this = self.project();
         let answer = ready!(this.answer.poll(cx));
-        if let (Some(call), Ok(answer)) = (this.call.take(), &answer) {
-            call.check_response(answer.status(), answer.headers());
+        match (this.call.take(), &answer) {
+            (Some(call), Ok(answer)) => {
+                let status = answer.status();
+                call.end_with_status(status, this.rule.on_error(status), answer.headers());
+            }
+            (Some(call), Err(_)) => call.fail(),
+            (None, _) => {}
         }
         Poll::Ready(answer)
     }
@@ -131,40 +142,10 @@ impl Rule {
         Self { allowed }
     }
 
-    /// Records an outgoing request. Returns `None` if no transaction depends on its response.
-    pub(super) fn call(&self, method: &Method, path: &str, headers: &HeaderMap) -> Option<Call> {
-        let scope = in_scope();
-        if scope.is_none() && needs_transaction(method, headers) {
-            lost::warn(method, path, None);
-        }
-        let context = scope.flatten().filter(|context| !context.is_step())?;
-        Some(Call {
-            xid: context.xid(),
-            method: method.clone(),
-            path: path.to_owned(),
-            rule: self.clone(),
-        })
-    }
-}
-
-/// A request that was made inside a transaction.
-#[derive(Debug)]
-pub(super) struct Call {
-    xid: Xid,
-    method: Method,
-    path: String,
-    rule: Rule,
-}
-
-impl Call {
-    pub(super) fn check_response(self, status: StatusCode, headers: &HeaderMap) {
-        let failed = status.is_client_error() || status.is_server_error();
-        let is_allowed =
-            self.rule.allowed.contains(&status) && !headers.contains_key(ROLLBACK_ONLY_HEADER);
-        if failed && !is_allowed {
-            let Self { method, path, .. } = self;
-            let reason = format_args!("{method} {path} returned {status}");
-            doom_transaction(self.xid, reason);
+    pub(super) fn on_error(&self, status: StatusCode) -> OnError {
+        match self.allowed.contains(&status) {
+            true => OnError::Allow,
+            false => OnError::Doom,
         }
     }
 }

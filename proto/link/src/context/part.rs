@@ -1,0 +1,289 @@
+//! Follows the part that one function or one request has in a transaction.
+//!
+//! Pools, clients and annotated functions report here through the task's context. Whoever opened the
+//! part closes it before the commit or the response, and learns whether it must roll back:
+//!
+//! | Reported | Is a slip |
+//! |---|---|
+//! | [`note_slip`](TransactionContext::note_slip) | always |
+//! | [`begin_work`](TransactionContext::begin_work) | if the work is still running at the end, or begins after it |
+//! | [`note_conflict`](TransactionContext::note_conflict) | unless a retry or a local commit follows |
+//! | [`note_written`](TransactionContext::note_written) | if the request then fails |
+//!
+//! Contexts are `Copy`, so they hold only the number of their part.
+
+use std::{
+    borrow::Cow,
+    collections::BTreeMap,
+    sync::atomic::{AtomicU64, Ordering},
+};
+
+use accede_proto::Xid;
+use parking_lot::Mutex;
+
+use super::{TransactionContext, attempt};
+use crate::safety::Slip;
+
+static OPEN: Mutex<BTreeMap<u64, State>> = Mutex::new(BTreeMap::new());
+
+/// Numbers both parts and work. Zero stands for a context without a part.
+static LAST_NUMBER: AtomicU64 = AtomicU64::new(0);
+
+fn next_number() -> u64 {
+    LAST_NUMBER.fetch_add(1, Ordering::Relaxed) + 1
+}
+
+/// Whether a part has changed something that a repetition would change again.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Written {
+    /// It has only read.
+    #[default]
+    No,
+    /// It has done something that this crate cannot see into, such as SQL through the proxy.
+    Maybe,
+    /// It has committed a branch, or called a service that has.
+    Yes,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    written: Written,
+    running: BTreeMap<u64, Cow<'static, str>>,
+    conflict: Option<String>,
+    /// The first slip of each kind.
+    slips: Vec<(Slip, String)>,
+}
+
+impl State {
+    fn note_slip(&mut self, slip: Slip, what: String) {
+        if self.slips.iter().all(|(known, _)| *known != slip) {
+            self.slips.push((slip, what));
+        }
+    }
+
+    fn settle_conflict(&mut self) {
+        if let Some(conflict) = self.conflict.take() {
+            let what =
+                format!("a local transaction met a conflict and was not retried ({conflict})");
+            self.note_slip(Slip::UnretriedConflict, what);
+        }
+    }
+}
+
+/// An open part. Dropping it discards the reports.
+#[derive(Debug)]
+pub struct Part(TransactionContext);
+
+impl Part {
+    /// Opens a part of the transaction in `context`.
+    #[must_use]
+    pub fn open(context: TransactionContext) -> Self {
+        let part = next_number();
+        OPEN.lock().insert(part, State::default());
+        Self(TransactionContext { part, ..context })
+    }
+
+    /// The context in which work reports to this part.
+    #[must_use]
+    pub fn context(&self) -> TransactionContext {
+        self.0
+    }
+
+    /// Closes the part. Work that begins from now on is late.
+    #[must_use]
+    pub fn close(&self) -> Summary {
+        let mut state = OPEN.lock().remove(&self.0.part).unwrap_or_default();
+        state.settle_conflict();
+        if let Some((_, what)) = state.running.pop_first() {
+            state.note_slip(Slip::PendingWork, format!("{what} had not ended"));
+            state.written = state.written.max(Written::Maybe);
+        }
+        Summary {
+            xid: self.0.xid,
+            written: state.written,
+            slips: state.slips,
+        }
+    }
+}
+
+impl Drop for Part {
+    fn drop(&mut self) {
+        OPEN.lock().remove(&self.0.part);
+    }
+}
+
+/// What was reported to a part.
+#[derive(Debug)]
+pub struct Summary {
+    xid: Xid,
+    /// Whether the part has written.
+    pub written: Written,
+    slips: Vec<(Slip, String)>,
+}
+
+impl Summary {
+    /// Returns why the part must not count as a success, at this process's safety level.
+    #[must_use]
+    pub fn refusal(&self) -> Option<String> {
+        let mut slips = self.slips.iter();
+        slips.find_map(|(slip, what)| slip.refusal(self.xid, what))
+    }
+
+    /// Whether a conflict was left without a retry, so that a new transaction may do better.
+    #[must_use]
+    pub fn has_conflict(&self) -> bool {
+        let mut slips = self.slips.iter();
+        slips.any(|(slip, _)| *slip == Slip::UnretriedConflict)
+    }
+}
+
+/// Work that its part must wait for. It ends when this is dropped.
+#[derive(Debug)]
+#[must_use = "the work ends when this is dropped"]
+pub struct Work {
+    context: TransactionContext,
+    number: u64,
+    if_dropped: Option<Slip>,
+}
+
+impl Work {
+    /// Makes it a slip to drop the work without [`end`](Self::end), as a timeout or a panic does.
+    pub fn must_end(mut self, slip: Slip) -> Self {
+        self.if_dropped = Some(slip);
+        self
+    }
+
+    /// Ends the work.
+    pub fn end(mut self) {
+        self.if_dropped = None;
+    }
+
+    /// Ends the work with the slip of [`must_end`](Self::must_end). `how` completes a sentence about
+    /// the work.
+    pub fn fail(mut self, how: &str) {
+        self.leave(how);
+    }
+
+    fn leave(&mut self, how: &str) {
+        self.context.update(|state| {
+            if let (Some(what), Some(slip)) = (state.running.remove(&self.number), self.if_dropped)
+            {
+                state.note_slip(slip, format!("{what} {how}"));
+                state.written = state.written.max(Written::Maybe);
+            }
+        });
+    }
+}
+
+impl Drop for Work {
+    fn drop(&mut self) {
+        self.leave("was canceled");
+    }
+}
+
+#[doc(hidden)]
+impl TransactionContext {
+    /// Returns `None` if the context has no part, or if that is closed.
+    fn update<R>(&self, update: impl FnOnce(&mut State) -> R) -> Option<R> {
+        if self.part == 0 {
+            return None;
+        }
+        OPEN.lock().get_mut(&self.part).map(update)
+    }
+
+    /// Begins work that may write. `what` names it, as in "the call POST /take".
+    ///
+    /// # Errors
+    /// The reason to refuse the work, if the part has ended.
+    pub fn begin_work(&self, what: impl Into<Cow<'static, str>>) -> Result<Work, String> {
+        let (work, what) = (self.unreported_work(), what.into());
+        if self.part == 0 {
+            return Ok(work);
+        }
+        if let Some(state) = OPEN.lock().get_mut(&self.part) {
+            state.running.insert(work.number, what);
+            return Ok(work);
+        }
+        let what = format!("{what} began after this code's part in the transaction had ended");
+        Slip::LateWork
+            .refusal(self.xid, &what)
+            .map_or(Ok(work), Err)
+    }
+
+    /// Begins work that is harmless if it is late.
+    pub fn begin_harmless_work(&self, what: impl Into<Cow<'static, str>>) -> Work {
+        let work = self.unreported_work();
+        self.update(|state| state.running.insert(work.number, what.into()));
+        work
+    }
+
+    fn unreported_work(&self) -> Work {
+        Work {
+            context: *self,
+            number: next_number(),
+            if_dropped: None,
+        }
+    }
+
+    pub fn note_slip(&self, slip: Slip, what: String) {
+        self.update(|state| state.note_slip(slip, what));
+    }
+
+    /// Also keeps an enclosing `retry` from repeating what has been written.
+    pub fn note_written(&self, written: Written) {
+        if written != Written::No {
+            self.update(|state| state.written = state.written.max(written));
+            attempt::note(|attempt| attempt.has_effect = true);
+        }
+    }
+
+    /// Notes a conflict, or with `None` that a retry or a local commit has followed.
+    pub fn note_conflict(&self, conflict: Option<String>) {
+        self.update(|state| state.conflict = conflict);
+    }
+
+    /// Notes that no retry of a conflict can follow any more.
+    pub fn settle_conflict(&self) {
+        self.update(State::settle_conflict);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn slips(report: impl FnOnce(TransactionContext) -> Option<Work>) -> Vec<Slip> {
+        let part = Part::open(Xid::from_u64(1).expect("an id").into());
+        let _running = report(part.context());
+        part.close().slips.iter().map(|(slip, _)| *slip).collect()
+    }
+
+    #[test]
+    fn work_is_a_slip_only_if_it_is_running_has_failed_or_must_end() {
+        let call = |context: TransactionContext| {
+            let work = context.begin_harmless_work("a call");
+            work.must_end(Slip::FailedCall)
+        };
+        assert_eq!(slips(|context| Some(call(context))), [Slip::PendingWork]);
+        let after = |end: fn(Work)| {
+            slips(|context| {
+                end(call(context));
+                None
+            })
+        };
+        assert_eq!(after(Work::end), []);
+        assert_eq!(after(drop), [Slip::FailedCall]);
+        assert_eq!(after(|work| work.fail("failed")), [Slip::FailedCall]);
+    }
+
+    #[test]
+    fn parts_of_one_transaction_are_independent() {
+        let context = TransactionContext::new(Xid::from_u64(1).expect("an id"));
+        let (first, second) = (Part::open(context), Part::open(context));
+        first.context().note_written(Written::Yes);
+        first.context().note_conflict(Some("a deadlock".to_owned()));
+        let (first, second) = (first.close(), second.close());
+        assert!(first.has_conflict() && !second.has_conflict());
+        assert_eq!((first.written, second.written), (Written::Yes, Written::No));
+    }
+}

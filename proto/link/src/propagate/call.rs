@@ -1,0 +1,127 @@
+//! Judges a call to another service, for all clients.
+
+use std::fmt::Display;
+
+use http::{HeaderMap, Method, StatusCode};
+
+use super::{
+    JOINED_HEADER, ROLLBACK_ONLY_HEADER, WRITTEN_HEADER,
+    headers::{self, has_value},
+    refusal::needs_transaction,
+};
+use crate::{
+    context::{
+        TransactionContext, doom_transaction, in_scope, joinable,
+        part::{Work, Written},
+    },
+    safety::{self, Slip},
+};
+
+/// How a client treats the error that a call has returned.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum OnError {
+    /// It rolls the transaction back.
+    Doom,
+    /// It is a slip, if the transaction goes on.
+    Slip,
+    /// It is a normal response.
+    Allow,
+}
+
+/// A call inside a transaction. Dropping it without a response is a slip, because nobody knows how
+/// much of its work the other service has done.
+#[derive(Debug)]
+pub(super) struct Call {
+    context: TransactionContext,
+    /// The request's method and path.
+    name: String,
+    may_write: bool,
+    work: Work,
+}
+
+impl Call {
+    /// Adds the transaction's headers to a request. Returns `None` if no transaction depends on its
+    /// response.
+    pub(super) fn begin(method: &Method, path: &str, headers: &mut HeaderMap) -> Option<Self> {
+        if in_scope().is_none() && safety::is_on() {
+            headers::write_lost_context(headers);
+        }
+        let context = joinable()?;
+        headers::write(headers, Some(context));
+        let (name, may_write) = (
+            format!("{method} {path}"),
+            needs_transaction(method, headers),
+        );
+        let what = format!("the call {name}");
+        let work = match may_write {
+            true => context.begin_work(what).ok(),
+            false => Some(context.begin_harmless_work(what)),
+        };
+        let Some(work) = work else {
+            // Only the called service can refuse it, because a client's error type is not ours.
+            tracing::warn!(xid = %context.xid(), "{name} is too late for its transaction");
+            headers::remove(headers);
+            headers::write_lost_context(headers);
+            return None;
+        };
+        Some(Self {
+            context,
+            name,
+            may_write,
+            work: work.must_end(Slip::FailedCall),
+        })
+    }
+
+    /// Ends a call that got no response. The error's text may have the URL's credentials, so it is
+    /// left out.
+    pub(super) fn fail(self) {
+        if self.may_write {
+            self.context.note_written(Written::Maybe);
+        }
+        self.work.fail("got no response");
+    }
+
+    /// Ends a call with its HTTP response.
+    pub(super) fn end_with_status(self, status: StatusCode, on_error: OnError, marks: &HeaderMap) {
+        if matches!(status.as_u16(), 307 | 308) {
+            // These ask for the same request elsewhere, so nothing was done.
+            return self.work.end();
+        }
+        let has_failed = status.is_client_error() || status.is_server_error();
+        match headers::grpc_code(marks).filter(|code| *code != tonic::Code::Ok) {
+            Some(code) if !has_failed => {
+                self.end(Some((format!("{code:?}"), OnError::Slip)), marks)
+            }
+            _ => self.end(has_failed.then_some((status, on_error)), marks),
+        }
+    }
+
+    /// Ends a call with its error, if any, and the headers or trailers of its response.
+    pub(super) fn end(self, error: Option<(impl Display, OnError)>, marks: &HeaderMap) {
+        let Self { context, name, .. } = &self;
+        let has_written = has_value(marks, WRITTEN_HEADER, "1");
+        context.note_written(match error {
+            _ if has_written => Written::Yes,
+            _ if !self.may_write || has_value(marks, WRITTEN_HEADER, "0") => Written::No,
+            Some(_) => Written::Maybe,
+            None => Written::Yes,
+        });
+        let Some((status, on_error)) = error else {
+            if self.may_write && !has_value(marks, JOINED_HEADER, &context.xid().to_string()) {
+                let what = format!("the call {name} succeeded without confirming the transaction");
+                context.note_slip(Slip::UnconfirmedCall, what);
+            }
+            return self.work.end();
+        };
+        let is_allowed = on_error == OnError::Allow && !marks.contains_key(ROLLBACK_ONLY_HEADER);
+        if on_error == OnError::Slip {
+            context.note_slip(Slip::FailedCall, format!("{name} returned {status}"));
+        } else if !is_allowed {
+            doom_transaction(context.xid(), format_args!("{name} returned {status}"));
+        } else if has_written {
+            let what = format!("{name} wrote, and then returned {status}");
+            context.note_slip(Slip::RefusalAfterWrite, what);
+        }
+        self.work.end();
+    }
+}
