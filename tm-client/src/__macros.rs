@@ -1,25 +1,48 @@
 //! Support code for the attribute macros. Do not use it directly.
 //!
-//! The `PhantomData` argument of each `run` function fixes the function's return type before the
+//! The `PhantomData` argument of these functions fixes the function's return type before the
 //! compiler checks the rules and the body, so that compile errors name the correct type.
 
 use std::{
     fmt::{Debug, Display},
-    future::Future,
     marker::PhantomData,
+    sync::Arc,
 };
 
-use accede_link::reason::one_line;
+pub use accede_link::idempotency::HasAnswers;
+use accede_link::{foreign_error::ForeignError, idempotency::Answers, reason::one_line};
+use serde::{Serialize, de::DeserializeOwned};
 
+pub use crate::run::Run;
 use crate::{
-    HoldsTransactionError, Options, Propagation, TransactionClient, limits::MAX_REASON_BYTES,
-    propagation::of_type,
+    Error, HoldsTransactionError, Options, Propagation, TransactionClient, keys::Key,
+    limits::MAX_REASON_BYTES, propagation::of_type,
 };
 
-/// Clones the client that the attribute names, because the body may move the value that owns it.
-#[must_use]
-pub fn client(client: &TransactionClient) -> TransactionClient {
-    client.clone()
+/// The error type of an annotated function. The compiler infers `Marker`.
+#[diagnostic::on_unimplemented(
+    message = "`{Self}` cannot represent the errors of a global transaction",
+    label = "the error type must implement `From<accede_tm_client::Error>`",
+    note = "the function must be able to report a failed commit or an unknown outcome: with \
+     thiserror, add a variant like `Transaction(#[from] accede_tm_client::Error)`"
+)]
+pub trait FunctionError<Marker> {
+    /// Wraps the client's error.
+    fn hold(error: Error) -> Self;
+}
+
+#[diagnostic::do_not_recommend]
+impl<E: HoldsTransactionError> FunctionError<()> for E {
+    fn hold(error: Error) -> Self {
+        E::from_transaction(error)
+    }
+}
+
+#[diagnostic::do_not_recommend]
+impl<E: ForeignError<Marker>, Marker> FunctionError<(Marker,)> for E {
+    fn hold(error: Error) -> Self {
+        <E as ForeignError<Marker>>::hold(Box::new(error))
+    }
 }
 
 /// Wraps an application error of any type.
@@ -71,61 +94,57 @@ fn reason_text<E>(text: std::fmt::Arguments<'_>) -> String {
     if text.is_empty() {
         return of_type::<E>();
     }
-    text
+    // sqlx puts this before the agent's errors.
+    text.replace("error in Any driver mapping: ", "")
 }
 
-/// Runs the body and rolls back on any error.
-///
-/// # Errors
-/// See [`TransactionClient::run_judging`].
-pub async fn run<T, E: HoldsTransactionError>(
+/// Prepares one call of the function.
+#[must_use]
+pub fn run<T, E: FunctionError<Marker>, Marker>(
     client: &TransactionClient,
     options: Options,
     propagation: Propagation,
     _returned: PhantomData<Result<T, E>>,
-    text: impl FnOnce(&E) -> String,
-    work: impl Future<Output = Result<T, E>>,
-) -> Result<T, E> {
-    let verdict = |error: &E| Some(text(error));
-    client
-        .run_judging(options, propagation, verdict, work)
-        .await
+) -> Run<T, E> {
+    Run::new(client, options, propagation, E::hold)
 }
 
-/// Runs the body and rolls back on the errors that the attribute's `rollback_on` function selects.
-///
-/// # Errors
-/// See [`TransactionClient::run_judging`].
-pub async fn run_rolling_back_on<T, E: HoldsTransactionError>(
-    client: &TransactionClient,
-    options: Options,
-    propagation: Propagation,
-    _returned: PhantomData<Result<T, E>>,
-    text: impl FnOnce(&E) -> String,
-    rolls_back: impl FnOnce(&E) -> bool,
-    work: impl Future<Output = Result<T, E>>,
-) -> Result<T, E> {
-    let verdict = |error: &E| rolls_back(error).then(|| text(error));
-    client
-        .run_judging(options, propagation, verdict, work)
-        .await
+impl<T, E> Run<T, E> {
+    /// Applies the attribute's `retries`.
+    #[must_use]
+    pub fn retries(mut self, retries: u32) -> Self {
+        self.retries = retries;
+        self
+    }
+
+    /// Applies the attribute's `key`, `request` and `database`.
+    #[must_use]
+    pub fn key(
+        mut self,
+        name: &'static str,
+        key: &(impl Serialize + ?Sized),
+        request: &(impl Serialize + ?Sized),
+        answers: Arc<dyn Answers>,
+    ) -> Self
+    where
+        T: Serialize + DeserializeOwned,
+    {
+        self.key = Key::new(name, key, request, answers);
+        self
+    }
 }
 
-/// Runs the body and commits despite the errors that the attribute's `commit_on` function selects.
-///
-/// # Errors
-/// See [`TransactionClient::run_judging`].
-pub async fn run_committing_on<T, E: HoldsTransactionError>(
-    client: &TransactionClient,
-    options: Options,
-    propagation: Propagation,
+/// Rolls back on the errors for which `rule` returns `rolls_back`, with `text` as the reason.
+pub fn verdict<T, E>(
     _returned: PhantomData<Result<T, E>>,
     text: impl FnOnce(&E) -> String,
-    commits: impl FnOnce(&E) -> bool,
-    work: impl Future<Output = Result<T, E>>,
-) -> Result<T, E> {
-    let verdict = |error: &E| (!commits(error)).then(|| text(error));
-    client
-        .run_judging(options, propagation, verdict, work)
-        .await
+    rule: impl FnOnce(&E) -> bool,
+    rolls_back: bool,
+) -> impl FnOnce(&E) -> Option<String> {
+    move |error| (rule(error) == rolls_back).then(|| text(error))
+}
+
+/// Clones a parameter for one attempt.
+pub fn for_retry<T: Clone>(parameter: &T) -> T {
+    parameter.clone()
 }

@@ -9,9 +9,13 @@ use std::{
     time::Duration,
 };
 
-use accede_link::session::{
-    ClusterId, ConnectProblem, Credentials, Session, SessionError, SessionLimits, SessionOptions,
-    SessionStatus, TransactionFrames,
+use accede_link::{
+    context::rollback,
+    safety,
+    session::{
+        ClusterId, ConnectProblem, Credentials, Session, SessionError, SessionLimits,
+        SessionOptions, SessionStatus, TransactionFrames,
+    },
 };
 use accede_proto::{
     Xid,
@@ -105,6 +109,7 @@ pub struct TransactionClientBuilder {
     credentials: Credentials,
     announced: Vec<v1::Announce>,
     timeouts: Timeouts,
+    safety: u8,
 }
 
 impl TransactionClientBuilder {
@@ -123,6 +128,12 @@ impl TransactionClientBuilder {
             service: service.into(),
             endpoint: endpoint.into(),
         });
+        self
+    }
+
+    /// Raises the [safety level](crate::safety) of the whole process, as `ACCEDE_SAFETY` does. Use 1.
+    pub fn safety(mut self, level: u8) -> Self {
+        self.safety = level;
         self
     }
 
@@ -198,6 +209,10 @@ impl TransactionClientBuilder {
     /// Panics if called outside a Tokio runtime.
     pub fn build(self) -> Result<TransactionClient, Error> {
         check_name("the client's name", &self.name)?;
+        safety::raise_to(self.safety).map_err(|unknown| Error::InvalidOption {
+            option: "the safety level",
+            problem: unknown.to_string(),
+        })?;
         let name = format!("{}@{}", self.name, host_name());
         // Avoid zero, which means "none" in logs and tools.
         let client = rand::random::<u64>().max(1);
@@ -221,19 +236,19 @@ impl TransactionClientBuilder {
         let session = Session::start_with(&self.session, self.credentials, role)
             .map_err(Error::Configuration)?;
         let renewal = tokio::spawn(renewal::keep_lease(Arc::clone(&worker), session.clone()));
-        Ok(TransactionClient {
-            inner: Arc::new(Inner {
-                worker,
-                session,
-                timeouts: self.timeouts,
-                runtime: Handle::current(),
-                dropped: Arc::new(Semaphore::new(limits::MAX_ROLL_BACKS_OF_DROPPED)),
-                hooks: Hooks::default(),
-                ids: OnceCell::new(),
-                last_request: AtomicU64::new(0),
-                renewal: renewal.abort_handle(),
-            }),
-        })
+        let inner = Arc::new(Inner {
+            worker,
+            session,
+            timeouts: self.timeouts,
+            runtime: Handle::current(),
+            dropped: Arc::new(Semaphore::new(limits::MAX_ROLL_BACKS_OF_DROPPED)),
+            hooks: Hooks::default(),
+            ids: OnceCell::new(),
+            last_request: AtomicU64::new(0),
+            renewal: renewal.abort_handle(),
+        });
+        rollback::offer(&inner);
+        Ok(TransactionClient { inner })
     }
 }
 
@@ -245,6 +260,7 @@ impl TransactionClient {
             name: program_name(),
             credentials: Credentials::from_env(),
             announced: Vec::new(),
+            safety: 0,
             session: SessionOptions {
                 addresses: vec![address.into()],
                 ..SessionOptions::default()

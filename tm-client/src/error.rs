@@ -227,6 +227,46 @@ pub enum Error {
         /// Why the request failed.
         reason: String,
     },
+    /// The function's idempotency key is empty or too long, or is neither a string nor a number. The
+    /// function did not run.
+    ///
+    /// Remedy: pass a string of 1 to 255 bytes, such as a UUID, or `None` to run without a key.
+    #[error("the key of transaction {name:?} must be a number, or a string of 1 to 255 bytes")]
+    InvalidKey {
+        /// The transaction's name.
+        name: &'static str,
+    },
+    /// Another call with the same idempotency key is running. This one had no effect.
+    ///
+    /// Remedy: retry later with the same key, to get that call's result.
+    #[error(
+        "another transaction {name:?} with this key is in progress; retry later to get its result"
+    )]
+    InProgress {
+        /// The transaction's name.
+        name: &'static str,
+    },
+    /// The idempotency key was used for a different request. The function did not run.
+    ///
+    /// Remedy: give each request its own key.
+    #[error(
+        "this key of transaction {name:?} was used for a different request; give each request its own key"
+    )]
+    KeyReused {
+        /// The transaction's name.
+        name: &'static str,
+    },
+    /// The result under an idempotency key could not be read or stored. This call had no effect, but
+    /// an earlier one with the key may have committed.
+    ///
+    /// Remedy: fix the cause that `reason` names, and retry with the same key.
+    #[error("cannot use the key of transaction {name:?}: {reason}")]
+    KeyFailed {
+        /// The transaction's name.
+        name: &'static str,
+        /// What went wrong.
+        reason: String,
+    },
     /// The coordinator's address is missing or invalid. The client was not created.
     ///
     /// Remedy: pass an address such as `http://127.0.0.1:7700`.
@@ -260,7 +300,8 @@ pub enum CommitError {
         reason: String,
     },
     /// The application ignored a failed call that a strict client ([`propagate`](crate::propagate))
-    /// detected, or it called [`doom`](crate::context::doom). The transaction was rolled back. If
+    /// detected, made another slip that the [safety level](crate::safety) refuses, or called
+    /// [`doom`](crate::context::doom). The transaction was rolled back. If
     /// the coordinator was unreachable, it rolls back at its timeout. None of its changes persist.
     ///
     /// Remedy: handle the failure that `reason` describes. If the status is expected, `allow` it on
@@ -413,48 +454,6 @@ impl fmt::Display for Refusal {
     }
 }
 
-/// Lets a gRPC handler run as a transaction. A rollback maps to `ABORTED`, an unknown outcome to
-/// `UNKNOWN`, and a transient error that changed nothing to `UNAVAILABLE`.
-impl From<Error> for tonic::Status {
-    fn from(error: Error) -> Self {
-        let text = error.to_string();
-        match error {
-            Error::Commit(
-                CommitError::RolledBack(_)
-                | CommitError::Prevented { .. }
-                | CommitError::Doomed { .. }
-                | CommitError::NeverBegun { .. },
-            )
-            | Error::LockBusy { .. }
-            | Error::LockLost { .. } => Self::aborted(text),
-            Error::Commit(CommitError::Unknown { .. } | CommitError::Forgotten { .. })
-            | Error::RollBack(RollBackError::Unknown { .. } | RollBackError::Forgotten { .. }) => {
-                Self::unknown(text)
-            }
-            Error::CannotBegin { .. }
-            | Error::TooManyBegins { .. }
-            | Error::Overloaded { .. }
-            | Error::ShutDown
-            | Error::NoId(_)
-            | Error::NoNumber { .. }
-            | Error::NoEndpoint { .. }
-            | Error::Unanswered { .. }
-            | Error::OutcomeUnavailable { .. } => Self::unavailable(text),
-            Error::Required { .. }
-            | Error::Forbidden { .. }
-            | Error::RollBack(RollBackError::Committed(_)) => Self::failed_precondition(text),
-            Error::Commit(CommitError::Refused { .. })
-            | Error::RollBack(RollBackError::Refused { .. })
-            | Error::InvalidOption { .. }
-            | Error::BegunElsewhere { .. }
-            | Error::TooManyHooks { .. }
-            | Error::LockInTransaction { .. }
-            | Error::Refused { .. }
-            | Error::Configuration(_) => Self::internal(text),
-        }
-    }
-}
-
 /// An error type that can represent a failure to begin or end a transaction. Implemented for every
 /// type that implements `From<accede_tm_client::Error>`.
 #[diagnostic::on_unimplemented(
@@ -472,91 +471,5 @@ pub trait HoldsTransactionError {
 impl<E: From<Error>> HoldsTransactionError for E {
     fn from_transaction(error: Error) -> Self {
         E::from(error)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use tonic::{Code as GrpcCode, Status};
-
-    use super::*;
-
-    #[test]
-    fn errors_map_to_grpc_status_codes() {
-        let xid = Xid::from_u64(0x4d).expect("an id");
-        let refusal = Refusal {
-            code: Code::Invalid,
-            message: String::new(),
-        };
-        let reason = || "no answer".to_owned();
-        let cases: [(Error, GrpcCode, &str); 8] = [
-            (
-                CommitError::Unknown {
-                    xid,
-                    reason: reason(),
-                }
-                .into(),
-                GrpcCode::Unknown,
-                "the outcome of the commit of transaction 000000000000004d is unknown",
-            ),
-            (
-                CommitError::Forgotten { xid }.into(),
-                GrpcCode::Unknown,
-                "ended long ago",
-            ),
-            (
-                CommitError::NeverBegun {
-                    xid,
-                    refusal: refusal.clone(),
-                }
-                .into(),
-                GrpcCode::Aborted,
-                "never begun: INVALID",
-            ),
-            (
-                CommitError::Refused { xid, refusal }.into(),
-                GrpcCode::Internal,
-                "was refused",
-            ),
-            (
-                RollBackError::Unknown {
-                    xid,
-                    reason: reason(),
-                }
-                .into(),
-                GrpcCode::Unknown,
-                "it rolls back at its timeout",
-            ),
-            (
-                Error::OutcomeUnavailable {
-                    xid,
-                    reason: reason(),
-                },
-                GrpcCode::Unavailable,
-                "retry later",
-            ),
-            (
-                Error::Forbidden {
-                    name: "n".into(),
-                    xid,
-                },
-                GrpcCode::FailedPrecondition,
-                "must not run inside",
-            ),
-            (
-                Error::CannotBegin {
-                    reason: NoXid::RangeUsedUp,
-                    waited: Duration::from_secs(5),
-                    problem: None,
-                },
-                GrpcCode::Unavailable,
-                "the lease's id range is exhausted (waited 5s)",
-            ),
-        ];
-        for (error, code, text) in cases {
-            let status = Status::from(error);
-            assert_eq!(status.code(), code, "{status}");
-            assert!(status.message().contains(text), "{status}");
-        }
     }
 }

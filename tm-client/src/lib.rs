@@ -5,14 +5,14 @@
 //! automatically, provided that their clients [`propagate`] the XID header:
 //!
 //! ```no_run
-//! use accede_tm_client::{TransactionClient, global_transaction, propagate::OutgoingXid};
+//! use accede_tm_client::{TransactionClient, global_transaction, propagate::StrictGrpcXid};
 //! # use accede_proto::v1 as api;
 //! # use api::{transactions_client::TransactionsClient as StockClient, GetOutcomeRequest as Deduct};
 //! use tonic::transport::Channel;
 //!
 //! struct Shop {
 //!     transactions: TransactionClient,
-//!     stock: StockClient<OutgoingXid<Channel>>,
+//!     stock: StockClient<StrictGrpcXid<Channel>>,
 //! }
 //!
 //! #[derive(Debug, thiserror::Error)]
@@ -37,7 +37,7 @@
 //! let channel = Channel::from_static("http://127.0.0.1:8001").connect_lazy();
 //! let shop = Shop {
 //!     transactions,
-//!     stock: StockClient::new(OutgoingXid::new(channel)),
+//!     stock: StockClient::new(StrictGrpcXid::new(channel)),
 //! };
 //! place_order(&shop, 17).await?;
 //! shop.transactions.shutdown().await;
@@ -78,6 +78,8 @@
 //!   [`spawn_in_transaction`], or [`context::carry`] with other executors.
 //! - **Only the function that begins a transaction ends it.** [`Propagation`] determines which
 //!   functions join.
+//! - **Set `ACCEDE_SAFETY=1`.** At that [`safety`] level, an ignored error or forgotten work rolls the
+//!   transaction back.
 //! - **Hooks run around a transaction.** [`TransactionClient::before_commit`] can still prevent the
 //!   commit, and [`TransactionClient::after_end`] receives the outcome.
 //! - If this process dies, its undecided transactions roll back as soon as its lease expires.
@@ -101,6 +103,7 @@ mod error;
 pub mod gateway;
 mod hooks;
 mod ids;
+mod keys;
 pub mod limits;
 mod lock;
 mod options;
@@ -109,15 +112,17 @@ mod propagation;
 mod registry;
 mod renewal;
 mod retry;
+mod run;
 mod saga;
 mod sequence;
+mod status;
 mod transaction;
 mod worker;
 mod xid_generator;
 
 pub use accede_link::{
-    context::{self, NoTransaction, TransactionContext, current_xid, spawn_in_transaction},
-    propagate,
+    context::{self, NoTransaction, TransactionContext, current_xid, local, spawn_in_transaction},
+    propagate, safety,
     session::{ClusterId, ConnectProblem, Credentials, SessionError, SessionLimits, SessionStatus},
 };
 pub use accede_proto::{Xid, v1::refusal::Code as RefusalCode};

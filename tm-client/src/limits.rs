@@ -28,6 +28,13 @@ pub const DECISION_PATIENCE: Duration = Duration::from_secs(30);
 /// at its timeout anyway.
 pub const ROLL_BACK_PATIENCE: Duration = Duration::from_secs(5);
 
+/// How long a rollback waits for the undo at safety level 1, or before a transaction is repeated.
+pub const UNDO_PATIENCE: Duration = Duration::from_secs(5);
+
+/// The first and the longest pause before the client asks again whether an undo has ended.
+pub(crate) const UNDO_PAUSES: (Duration, Duration) =
+    (Duration::from_millis(1), Duration::from_millis(50));
+
 /// How long `outcome` waits for a response.
 pub const OUTCOME_PATIENCE: Duration = Duration::from_secs(10);
 
@@ -85,8 +92,8 @@ pub const LARGEST_SEGMENT: u32 = 1_000_000;
 /// and halves if it lasted more than twice as long.
 pub const SEGMENT_LASTS: Duration = Duration::from_secs(15 * 60);
 
-/// Maximum size of a response that the gateway stores for retries, including its headers, in bytes.
-/// The coordinator enforces the same limit.
+/// Maximum size of a result that is stored under an idempotency key, in bytes. At the gateway, that
+/// includes the response's headers. The coordinator enforces the same limit.
 pub const MAX_RESULT_BYTES: usize = 64 * 1024;
 
 /// Timeout for connecting to one endpoint of a service, after which the call tries the next.

@@ -1,13 +1,8 @@
-//! Runs a function in a transaction.
+//! How a function relates to its caller's transaction, and the methods that run one.
 
-use std::future::Future;
-
-use accede_link::context;
-
-use crate::{
-    CommitError, Error, GlobalTransaction, HoldsTransactionError, Options, RollBackError,
-    TransactionClient,
-};
+#[cfg(doc)]
+use crate::{CommitError, Error};
+use crate::{HoldsTransactionError, Options, TransactionClient, run::Run};
 
 /// Determines how a transactional function treats its caller's transaction.
 ///
@@ -23,9 +18,10 @@ use crate::{
 /// **Only the function that begins a transaction ends it.** A function that joins a transaction and
 /// returns `Err` does not roll anything back; its caller decides. If the caller propagates the
 /// error, as `?` does, the function that began the transaction returns it and everything rolls
-/// back. If the caller handles the error and continues, the transaction may commit, including any
-/// branches that the failed function had already committed locally. Use `RequiresNew` for work that
-/// must roll back on its own.
+/// back. If the caller handles the error and continues, the transaction rolls back at
+/// [safety level](crate::safety) 1. Without the level it may commit, including any branches that the
+/// failed function had already committed locally. Use `RequiresNew` for work that must roll back on
+/// its own.
 ///
 /// A suspended transaction resumes when the function returns. Until then it stays open, and its
 /// timeout keeps running.
@@ -59,7 +55,8 @@ impl TransactionClient {
     /// The call then returns `Ok` only if the coordinator decided to commit. If the transaction
     /// rolled back or its outcome is unknown, the value of `work` is dropped and the error says
     /// which. After [`CommitError::Unknown`], call [`outcome`](Self::outcome). An error from `work`
-    /// is returned unchanged after the rollback.
+    /// is returned unchanged after the rollback is decided, and at [safety level](crate::safety) 1
+    /// after the undo.
     ///
     /// If `work` panics or this future is dropped, the transaction is rolled back in the
     /// background.
@@ -69,17 +66,16 @@ impl TransactionClient {
     ///
     /// # Errors
     /// Any error from `work`, and any [`Error`].
-    pub async fn run<T, E>(
+    pub fn run<T, E>(
         &self,
         options: Options,
         propagation: Propagation,
         work: impl Future<Output = Result<T, E>>,
-    ) -> Result<T, E>
+    ) -> impl Future<Output = Result<T, E>>
     where
         E: HoldsTransactionError,
     {
         self.run_deciding(options, propagation, |_| true, work)
-            .await
     }
 
     /// Like [`run`](Self::run), but rolls back only on the errors for which `rolls_back` returns
@@ -87,18 +83,18 @@ impl TransactionClient {
     ///
     /// # Errors
     /// Any error from `work`, and any [`Error`].
-    pub async fn run_deciding<T, E>(
+    pub fn run_deciding<T, E>(
         &self,
         options: Options,
         propagation: Propagation,
         rolls_back: impl FnOnce(&E) -> bool,
         work: impl Future<Output = Result<T, E>>,
-    ) -> Result<T, E>
+    ) -> impl Future<Output = Result<T, E>>
     where
         E: HoldsTransactionError,
     {
-        let verdict = |error: &E| rolls_back(error).then(of_type::<E>);
-        self.run_judging(options, propagation, verdict, work).await
+        let verdict = move |error: &E| rolls_back(error).then(of_type::<E>);
+        self.run_judging(options, propagation, verdict, work)
     }
 
     /// Like [`run`](Self::run), but `verdict` maps an error from `work` to a rollback reason. If it
@@ -118,78 +114,22 @@ impl TransactionClient {
     ///
     /// # Errors
     /// Any error from `work`, and any [`Error`].
-    pub async fn run_judging<T, E>(
+    pub fn run_judging<T, E>(
         &self,
         options: Options,
         propagation: Propagation,
         verdict: impl FnOnce(&E) -> Option<String>,
         work: impl Future<Output = Result<T, E>>,
-    ) -> Result<T, E>
+    ) -> impl Future<Output = Result<T, E>>
     where
         E: HoldsTransactionError,
     {
-        let around = context::current();
-        let begun = match (propagation, context::joinable()) {
-            (Propagation::Required, None) | (Propagation::RequiresNew, _) => match around {
-                Some(suspended) => self.begin_within(options, suspended.xid()).await,
-                None => self.begin(options).await,
-            },
-            (Propagation::Required | Propagation::Supports | Propagation::Mandatory, Some(_))
-            | (Propagation::Supports | Propagation::Never, None) => return work.await,
-            (Propagation::NotSupported, _) => return context::suspend(work).await,
-            (Propagation::Mandatory, None) => Err(Error::Required {
-                name: options.name().to_owned(),
-                source: context::NoTransaction,
-            }),
-            (Propagation::Never, Some(caller)) => Err(Error::Forbidden {
-                name: options.name().to_owned(),
-                xid: caller.xid(),
-            }),
-        };
-        let transaction = begun.map_err(E::from_transaction)?;
-        let result = transaction.scope(work).await;
-        end(transaction, result, verdict).await
+        Run::new(self, options, propagation, E::from_transaction).once(verdict, Box::pin(work))
     }
-}
-
-async fn end<T, E: HoldsTransactionError>(
-    transaction: GlobalTransaction,
-    result: Result<T, E>,
-    verdict: impl FnOnce(&E) -> Option<String>,
-) -> Result<T, E> {
-    let xid = transaction.xid();
-    let Some(reason) = result.as_ref().err().and_then(verdict) else {
-        return match transaction.commit().await {
-            Ok(_) => result,
-            Err(error) => {
-                log_commit(&error);
-                Err(E::from_transaction(error.into()))
-            }
-        };
-    };
-    match transaction.roll_back(reason).await {
-        Ok(_) => {}
-        Err(error @ RollBackError::Unknown { .. }) => tracing::warn!(%xid, %error),
-        Err(error) => tracing::error!(%xid, %error),
-    }
-    result
 }
 
 /// Builds a rollback reason from the type name, for errors that may not implement `Display`.
 pub(crate) fn of_type<E>() -> String {
     let name = std::any::type_name::<E>();
     format!("the function returned an error of the type {name}")
-}
-
-fn log_commit(error: &CommitError) {
-    let xid = error.xid();
-    match error {
-        CommitError::RolledBack(_)
-        | CommitError::Prevented { .. }
-        | CommitError::Doomed { .. }
-        | CommitError::NeverBegun { .. } => {
-            tracing::info!(%xid, %error, "the transaction was not committed");
-        }
-        _ => tracing::error!(%xid, %error, "could not confirm the commit"),
-    }
 }

@@ -1,20 +1,24 @@
 //! The guard that commits or rolls back a transaction.
 
-use std::{future::Future, sync::Arc};
+mod dropped;
+
+use std::pin::Pin;
 
 use accede_link::{
-    context::{DoomWatch, Scoped, TransactionContext, scope},
+    context::{DoomWatch, Scoped, TransactionContext, part::Part, rollback::RollsBack, scope},
     reason::one_line,
+    safety,
 };
 use accede_proto::{
     Xid,
     v1::{self, Decision, refusal::Code, transaction_request},
 };
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::{
     CommitError, Committed, Ended, HookError, Outcome, PhaseTwo, Refusal, RollBackCause,
-    RollBackError, RolledBack, TransactionClient, limits, retry::Reply, worker::RefusedCell,
+    RollBackError, RolledBack, TransactionClient, client::Inner, limits, retry::Reply,
+    worker::RefusedCell,
 };
 
 /// A transaction that this process began and must end.
@@ -27,13 +31,28 @@ use crate::{
 #[must_use = "dropping the guard rolls the transaction back"]
 pub struct GlobalTransaction {
     client: TransactionClient,
-    context: TransactionContext,
+    part: Part,
     doom: DoomWatch,
     /// Set if the coordinator refused the begin request.
     refused: RefusedCell,
-    /// Set once a commit or a rollback was requested, so that dropping the guard does not roll
-    /// back.
-    ending: bool,
+    /// The request that the guard sends if it is dropped.
+    unanswered: Unanswered,
+    /// Whether a rollback also waits for the undo.
+    pub(crate) awaits_undo: bool,
+    /// Whether the commit has found a conflict that nothing retried.
+    pub(crate) has_conflict: bool,
+    /// Set once the coordinator has confirmed a rollback.
+    pub(crate) rolled_back: Option<RolledBack>,
+}
+
+#[derive(Debug)]
+enum Unanswered {
+    /// No decision was requested yet, so it sends a rollback.
+    NotAsked,
+    /// This request may not have been sent.
+    Asked(Box<transaction_request::Body>),
+    /// It has had its answer, or leaves the decision to the coordinator.
+    Nothing,
 }
 
 impl GlobalTransaction {
@@ -46,30 +65,33 @@ impl GlobalTransaction {
         client.inner.hooks.open(xid);
         Self {
             client,
-            context: TransactionContext::new(xid).with_deadline(deadline),
+            part: Part::open(TransactionContext::new(xid).with_deadline(deadline)),
             doom: DoomWatch::new(xid),
             refused,
-            ending: false,
+            unanswered: Unanswered::NotAsked,
+            awaits_undo: safety::is_on(),
+            has_conflict: false,
+            rolled_back: None,
         }
     }
 
     /// Returns the transaction's XID.
     #[must_use]
     pub fn xid(&self) -> Xid {
-        self.context.xid()
+        self.context().xid()
     }
 
     /// Returns the context that [`scope`](Self::scope) sets, for code that propagates it manually.
     #[must_use]
     pub fn context(&self) -> TransactionContext {
-        self.context
+        self.part.context()
     }
 
     /// Runs `future` inside the transaction. Its database work, and its calls through clients that
     /// propagate the XID, become part of the transaction. You can call this several times, even
     /// concurrently.
     pub fn scope<F: Future>(&self, future: F) -> Scoped<F> {
-        scope(Some(self.context), future)
+        scope(Some(self.context()), future)
     }
 
     pub(crate) fn client(&self) -> &TransactionClient {
@@ -83,7 +105,7 @@ impl GlobalTransaction {
 
     /// Leaves the decision to the coordinator: dropping the guard no longer rolls back.
     pub(crate) fn detach(mut self) -> Self {
-        self.ending = true;
+        self.unanswered = Unanswered::Nothing;
         self
     }
 
@@ -95,50 +117,58 @@ impl GlobalTransaction {
     ///
     /// # Errors
     /// See [`CommitError`]. [`CommitError::Unknown`] does not mean that the commit failed.
-    pub async fn commit(self) -> Result<Committed, CommitError> {
-        self.commit_with(None).await
+    pub async fn commit(mut self) -> Result<Committed, CommitError> {
+        Box::pin(self.commit_with(None)).await
     }
 
     /// Commits the transaction. If it has claimed an idempotency key, the coordinator stores
     /// `result` for retries.
     pub(crate) async fn commit_with(
-        mut self,
+        &mut self,
         result: Option<Vec<u8>>,
     ) -> Result<Committed, CommitError> {
         if let Some(reason) = self.doom.reason() {
             return Err(self.doomed(&reason).await);
         }
-        if let Err(error) = self.client.inner.hooks.before_commit(&self).await {
+        if let Err(error) = self.client.inner.hooks.before_commit(self).await {
             return Err(self.prevented(error).await);
         }
         // Check again, because a call made by a hook may have marked the transaction rollback-only.
-        if let Some(reason) = self.doom.reason() {
+        let summary = self.part.close();
+        self.has_conflict = summary.has_conflict();
+        if let Some(reason) = self
+            .doom
+            .reason()
+            .or_else(|| summary.refusal().map(Into::into))
+        {
             return Err(self.doomed(&reason).await);
         }
-        self.ending = true;
-        let result = self.ask_to_commit(result).await;
+        let mut result = self.ask_to_commit(result).await;
+        if let Err(CommitError::RolledBack(back)) = &mut result {
+            self.await_undo(back).await;
+        }
         self.ended(|| Ended::of_commit(&result));
         result
     }
 
     /// Rolls back instead of committing, because the transaction is marked rollback-only.
-    async fn doomed(self, reason: &str) -> CommitError {
+    async fn doomed(&mut self, reason: &str) -> CommitError {
         let (xid, reason) = (self.xid(), reason.to_owned());
         self.roll_back_instead(reason.clone()).await;
         CommitError::Doomed { xid, reason }
     }
 
     /// Rolls back instead of committing, because a `before_commit` hook failed.
-    async fn prevented(self, error: HookError) -> CommitError {
+    async fn prevented(&mut self, error: HookError) -> CommitError {
         let (xid, reason) = (self.xid(), error.to_string());
         self.roll_back_instead(format!("before its commit: {reason}"))
             .await;
         CommitError::Prevented { xid, reason }
     }
 
-    async fn roll_back_instead(self, reason: String) {
+    async fn roll_back_instead(&mut self, reason: String) {
         let xid = self.xid();
-        if let Err(error) = self.roll_back(reason).await {
+        if let Err(error) = self.roll_back_in_place(reason).await {
             // Only log the failure, because the transaction rolls back at its timeout anyway.
             tracing::warn!(
                 %xid,
@@ -149,7 +179,7 @@ impl GlobalTransaction {
         }
     }
 
-    async fn ask_to_commit(&self, result: Option<Vec<u8>>) -> Result<Committed, CommitError> {
+    async fn ask_to_commit(&mut self, result: Option<Vec<u8>>) -> Result<Committed, CommitError> {
         let xid = self.xid();
         if let Some(refusal) = self.refused.get() {
             let refusal = refusal.clone();
@@ -162,9 +192,33 @@ impl GlobalTransaction {
             }),
             None => transaction_request::Body::Commit(v1::CommitRequest { xid: xid.as_u64() }),
         };
-        let inner = &self.client.inner;
-        let reply = inner.ask(xid, body, inner.timeouts.decision, true).await;
+        let reply = self.ask(body).await;
         self.read_commit(reply)
+    }
+
+    /// Requests the decision. If the future is dropped, the guard sends the request again.
+    async fn ask(&mut self, body: transaction_request::Body) -> Reply {
+        self.unanswered = Unanswered::Asked(Box::new(body.clone()));
+        let reply = self.client.inner.decide(self.xid(), body).await;
+        self.unanswered = Unanswered::Nothing;
+        reply
+    }
+
+    async fn await_undo(&mut self, back: &mut RolledBack) {
+        let (inner, (mut pause, longest)) = (&self.client.inner, limits::UNDO_PAUSES);
+        let poll = async {
+            while self.awaits_undo && back.phase_two == PhaseTwo::Running {
+                sleep(pause).await;
+                pause = (pause * 2).min(longest);
+                if let Ok(Outcome::RolledBack(now)) = inner.ask_outcome(back.xid).await {
+                    back.phase_two = now.phase_two;
+                }
+            }
+        };
+        if timeout(limits::UNDO_PATIENCE, poll).await.is_err() {
+            tracing::warn!(xid = %self.xid(), "the undo has not ended yet; see `accede tx why`");
+        }
+        self.rolled_back = Some(back.clone());
     }
 
     fn read_commit(&self, reply: Reply) -> Result<Committed, CommitError> {
@@ -195,7 +249,7 @@ impl GlobalTransaction {
     }
 
     /// Requests a rollback and waits for the decision. The branches are then undone in the
-    /// background. Operators see `reason` on a single line.
+    /// background, which this also waits for at [safety level](crate::safety) 1. Operators see `reason` on a single line.
     ///
     /// # Errors
     /// See [`RollBackError`]. Unless the error is [`RollBackError::Committed`], the transaction
@@ -204,8 +258,18 @@ impl GlobalTransaction {
         mut self,
         reason: impl Into<String>,
     ) -> Result<RolledBack, RollBackError> {
-        self.ending = true;
-        let result = self.ask_to_roll_back(reason.into()).await;
+        Box::pin(self.roll_back_in_place(reason.into())).await
+    }
+
+    pub(crate) async fn roll_back_in_place(
+        &mut self,
+        reason: String,
+    ) -> Result<RolledBack, RollBackError> {
+        self.has_conflict |= self.part.close().has_conflict();
+        let mut result = self.ask_to_roll_back(reason).await;
+        if let Ok(back) = &mut result {
+            self.await_undo(back).await;
+        }
         self.ended(|| Ended::of_roll_back(self.xid(), &result));
         result
     }
@@ -216,15 +280,12 @@ impl GlobalTransaction {
         self.rollback(reason).await
     }
 
-    async fn ask_to_roll_back(&self, reason: String) -> Result<RolledBack, RollBackError> {
+    async fn ask_to_roll_back(&mut self, reason: String) -> Result<RolledBack, RollBackError> {
         let xid = self.xid();
-        let reason = one_line(format_args!("{reason}"), limits::MAX_REASON_BYTES);
         if let Some(refusal) = self.refused.get() {
             return Ok(nothing_to_undo(xid, refusal));
         }
-        let inner = &self.client.inner;
-        let body = roll_back_frame(xid, reason);
-        let reply = inner.ask(xid, body, inner.timeouts.roll_back, true).await;
+        let reply = self.ask(roll_back_frame(xid, &reason)).await;
         self.read_roll_back(reply)
     }
 
@@ -266,51 +327,34 @@ impl GlobalTransaction {
     }
 }
 
-impl Drop for GlobalTransaction {
-    fn drop(&mut self) {
-        let xid = self.xid();
-        let inner = &self.client.inner;
-        inner.worker.forget(xid);
-        if self.refused.get().is_some() {
-            return self.ended(|| Ended::NeverBegun { xid });
-        }
-        let unknown = |reason: &str| Ended::Unknown {
-            xid,
-            reason: reason.to_owned(),
+impl Inner {
+    /// Sends a commit or a rollback until it is decided.
+    async fn decide(&self, xid: Xid, body: transaction_request::Body) -> Reply {
+        let patience = match body {
+            transaction_request::Body::RollBack(_) => self.timeouts.roll_back,
+            _ => self.timeouts.decision,
         };
-        if self.ending {
-            // The hooks have already run, unless the commit or rollback future was dropped.
-            return self.ended(|| unknown("the caller stopped waiting for the response"));
-        }
-        let Ok(permit) = Arc::clone(&inner.dropped).try_acquire_owned() else {
-            tracing::warn!(
-                %xid,
-                "too many dropped transactions are being rolled back; this one will roll back \
-                 at its timeout"
-            );
-            return self.ended(|| unknown("it was dropped and will roll back at its timeout"));
-        };
-        let dropped = Self {
-            client: self.client.clone(),
-            context: self.context,
-            doom: DoomWatch::new(xid),
-            refused: Arc::clone(&self.refused),
-            ending: true,
-        };
-        inner.runtime.spawn(async move {
-            let _permit = permit;
-            let told = dropped
-                .roll_back("the transaction was dropped without a commit or rollback")
-                .await;
-            tracing::debug!(%xid, ?told, "requested the rollback of a dropped transaction");
-        });
+        self.ask(xid, body, patience, true).await
     }
 }
 
-fn roll_back_frame(xid: Xid, reason: String) -> transaction_request::Body {
+impl RollsBack for Inner {
+    fn roll_back<'a>(
+        &'a self,
+        xid: Xid,
+        reason: &'a str,
+    ) -> Pin<Box<dyn Future<Output = bool> + Send + 'a>> {
+        Box::pin(async move {
+            let reply = self.decide(xid, roll_back_frame(xid, reason)).await;
+            matches!(reply, Reply::Outcome(Outcome::RolledBack(_)))
+        })
+    }
+}
+
+fn roll_back_frame(xid: Xid, reason: &str) -> transaction_request::Body {
     transaction_request::Body::RollBack(v1::RollBackRequest {
         xid: xid.as_u64(),
-        reason,
+        reason: one_line(format_args!("{reason}"), limits::MAX_REASON_BYTES),
     })
 }
 

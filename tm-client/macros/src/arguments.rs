@@ -2,13 +2,14 @@
 
 use proc_macro2::Span;
 use syn::{
-    Error, Expr, Ident, LitStr, Token,
+    Error, Expr, Ident, LitInt, LitStr, Token,
     parse::{Parse, ParseStream},
 };
 
 use crate::duration::milliseconds;
 
-const KEYS: &str = "`client`, `name`, `timeout`, `propagation`, `rollback_on`, `commit_on`";
+const KEYS: &str = "`client`, `name`, `timeout`, `propagation`, `retries`, `key`, `request`, \
+    `database`, `rollback_on`, `commit_on`";
 
 const PROPAGATIONS: [(&str, &str); 6] = [
     ("required", "Required"),
@@ -26,6 +27,15 @@ pub(crate) struct Arguments {
     pub(crate) timeout_ms: Option<u64>,
     pub(crate) propagation: Ident,
     pub(crate) rule: Rule,
+    pub(crate) retries: u32,
+    pub(crate) key: Option<Key>,
+}
+
+/// The expressions for an idempotency key.
+pub(crate) struct Key {
+    pub(crate) key: Expr,
+    pub(crate) request: Expr,
+    pub(crate) database: Expr,
 }
 
 /// Which of the function's errors roll the transaction back.
@@ -43,6 +53,10 @@ struct Found {
     propagation: Option<Ident>,
     rollback_on: Option<Expr>,
     commit_on: Option<(Span, Expr)>,
+    retries: Option<u32>,
+    key: Option<Expr>,
+    request: Option<Expr>,
+    database: Option<Expr>,
 }
 
 impl Parse for Arguments {
@@ -71,6 +85,14 @@ impl Found {
             "propagation" => put(&mut self.propagation, key, propagation(input)?),
             "rollback_on" => put(&mut self.rollback_on, key, input.parse()?),
             "commit_on" => put(&mut self.commit_on, key, (key.span(), input.parse()?)),
+            "retries" => put(
+                &mut self.retries,
+                key,
+                input.parse::<LitInt>()?.base10_parse()?,
+            ),
+            "key" => put(&mut self.key, key, input.parse()?),
+            "request" => put(&mut self.request, key, input.parse()?),
+            "database" => put(&mut self.database, key, input.parse()?),
             _ => Err(Error::new(
                 key.span(),
                 format!("unknown key `{key}`, expected one of {KEYS}"),
@@ -97,16 +119,54 @@ impl Found {
             (None, Some((_, expr))) => Rule::CommitOn(expr),
             (None, None) => Rule::All,
         };
+        let propagation = self.propagation;
+        let propagation = propagation.unwrap_or_else(|| Ident::new("Required", Span::call_site()));
+        let key = match (self.key, self.request, self.database) {
+            (None, None, None) => None,
+            (Some(key), Some(request), Some(database)) => {
+                check_key(&rule, &propagation)?;
+                Some(Key {
+                    key,
+                    request,
+                    database,
+                })
+            }
+            _ => {
+                return Err(Error::new(
+                    Span::call_site(),
+                    "an idempotency key needs three values, for example `key = order.id, request \
+                     = order, database = self.pool`: `request` tells a retry from another request, \
+                     and `database` stores the result",
+                ));
+            }
+        };
         Ok(Arguments {
             client,
             name: self.name,
             timeout_ms: self.timeout_ms,
-            propagation: self
-                .propagation
-                .unwrap_or_else(|| Ident::new("Required", Span::call_site())),
+            propagation,
             rule,
+            retries: self.retries.unwrap_or_default(),
+            key,
         })
     }
+}
+
+fn check_key(rule: &Rule, propagation: &Ident) -> syn::Result<()> {
+    if let Rule::RollBackOn(rule) | Rule::CommitOn(rule) = rule {
+        return Err(Error::new_spanned(
+            rule,
+            "with a `key`, every error must roll back, because only `Ok` is stored for retries",
+        ));
+    }
+    let has_transaction = ["Required", "RequiresNew", "Mandatory"];
+    if !has_transaction.iter().any(|name| propagation == name) {
+        return Err(Error::new(
+            propagation.span(),
+            "a `key` needs a transaction, but this propagation may run without one",
+        ));
+    }
+    Ok(())
 }
 
 fn put<T>(place: &mut Option<T>, key: &Ident, value: T) -> syn::Result<()> {

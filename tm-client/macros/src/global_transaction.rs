@@ -2,13 +2,12 @@
 
 use proc_macro2::{Delimiter, Group, Span, TokenStream};
 use quote::{quote, quote_spanned};
-use syn::{
-    Error, ItemFn, LitStr, ReturnType, Type,
-    spanned::Spanned as _,
-    visit_mut::{self, VisitMut},
-};
+use syn::{Error, ItemFn, LitStr, spanned::Spanned as _};
 
-use crate::arguments::{Arguments, Rule};
+use crate::{
+    arguments::{Arguments, Key, Rule},
+    body::{Body, clone_parameters},
+};
 
 pub(crate) fn expand(arguments: TokenStream, item: &TokenStream) -> TokenStream {
     let function = match syn::parse2::<ItemFn>(item.clone()) {
@@ -20,8 +19,8 @@ pub(crate) fn expand(arguments: TokenStream, item: &TokenStream) -> TokenStream 
             return quote! { #error #item };
         }
     };
-    match check(&function).and_then(|()| syn::parse2::<Arguments>(arguments)) {
-        Ok(arguments) => wrap(&arguments, &function),
+    match Body::of(&function).and_then(|body| Ok((body, syn::parse2(arguments)?))) {
+        Ok((body, arguments)) => wrap(&arguments, &function, &body),
         Err(error) => {
             let error = error.to_compile_error();
             // Keep the function, so that its callers do not cause further errors.
@@ -30,87 +29,100 @@ pub(crate) fn expand(arguments: TokenStream, item: &TokenStream) -> TokenStream 
     }
 }
 
-fn check(function: &ItemFn) -> syn::Result<()> {
-    let signature = &function.sig;
-    if let Some(constness) = &signature.constness {
-        return Err(Error::new(
-            constness.span(),
-            "the function cannot be `const`, because a transaction calls the coordinator",
-        ));
+fn wrap(arguments: &Arguments, function: &ItemFn, body: &Body) -> TokenStream {
+    let ItemFn {
+        attrs, vis, sig, ..
+    } = function;
+    let returned = &body.returned;
+    // With this span, errors about the return type point at that type.
+    let kind = quote_spanned! {returned.span()=> ::core::marker::PhantomData::<#returned> };
+    let (run, verdict) = (
+        run(arguments, function, &kind),
+        verdict(&arguments.rule, &kind),
+    );
+    let work = work(body);
+    let mut code = match arguments.retries {
+        0 => quote! {
+            let __accede_run = #run;
+            __accede_run.once(#verdict, ::std::boxed::Box::pin(async move { #work })).await
+        },
+        retries => {
+            let clones = clone_parameters(function);
+            quote! {
+                let mut __accede_run = #run.retries(#retries);
+                loop {
+                    #clones
+                    let __accede_attempt =
+                        __accede_run.attempt(#verdict, ::std::boxed::Box::pin(async { #work }));
+                    if let ::core::option::Option::Some(__accede_result) = __accede_attempt.await {
+                        break __accede_result;
+                    }
+                }
+            }
+        }
+    };
+    if body.is_boxed {
+        code = quote! { ::std::boxed::Box::pin(async move { #code }) };
     }
-    if signature.asyncness.is_none() {
-        return Err(Error::new(
-            signature.fn_token.span(),
-            "the function must be `async` (`#[async_trait]` rewrites its methods to be \
-             non-async: call an annotated method from them instead)",
-        ));
+    quote! {
+        #(#attrs)*
+        #vis #sig {
+            #code
+        }
     }
-    if matches!(signature.output, ReturnType::Default) {
-        return Err(Error::new(
-            signature.ident.span(),
-            "the function must return a `Result`: `Ok` commits, `Err` rolls back",
-        ));
-    }
-    Ok(())
 }
 
-fn wrap(arguments: &Arguments, function: &ItemFn) -> TokenStream {
-    let ItemFn {
-        attrs,
-        vis,
-        sig,
-        block,
-        ..
-    } = function;
+/// Generates the client's `Run`. It borrows nothing, because the body may move the parameters.
+fn run(arguments: &Arguments, function: &ItemFn, kind: &TokenStream) -> TokenStream {
     let client = &arguments.client;
     // With this span, errors point at the user's expression, but lints treat the borrow as
     // generated code.
     let here = Span::mixed_site().located_at(client.span());
-    let clone = quote_spanned! {here=>
-        ::accede_tm_client::__macros::client(&#client)
-    };
+    let client = quote_spanned! {here=> &#client };
     let name = arguments.name.clone().unwrap_or_else(|| {
-        LitStr::new(
-            sig.ident.to_string().trim_start_matches("r#"),
-            sig.ident.span(),
-        )
+        let name = &function.sig.ident;
+        LitStr::new(name.to_string().trim_start_matches("r#"), name.span())
     });
     let timeout = arguments.timeout_ms.map(|ms| {
         quote! { .timeout(::core::time::Duration::from_millis(#ms)) }
     });
     let propagation = &arguments.propagation;
-    let returned = returned(&sig.output);
-    // With this span, errors about the return type point at that type.
-    let span = returned.span();
-    let (run, rule) = match &arguments.rule {
-        Rule::All => (quote_spanned! {span=> run }, None),
-        Rule::RollBackOn(rule) => (quote_spanned! {span=> run_rolling_back_on }, Some(rule)),
-        Rule::CommitOn(rule) => (quote_spanned! {span=> run_committing_on }, Some(rule)),
-    };
-    let run = quote_spanned! {span=> ::accede_tm_client::__macros::#run };
-    let rule = rule.map(|rule| quote! { #rule, });
-    let kind = quote_spanned! {span=> ::core::marker::PhantomData::<#returned> };
-    let text = text();
-    let work = work(&returned, &block.stmts);
+    let key = arguments.key.as_ref().map(
+        |Key {
+             key,
+             request,
+             database,
+         }| {
+            quote! {
+                .key(#name, &(#key), &(#request), {
+                    use ::accede_tm_client::__macros::HasAnswers as _;
+                    (#database).accede_answers()
+                })
+            }
+        },
+    );
+    let run = quote_spanned! {kind.span()=> ::accede_tm_client::__macros::run };
     let call = parenthesized(
-        span,
+        kind.span(),
         quote! {
-            &__accede_client,
+            #client,
             ::accede_tm_client::Options::new(#name) #timeout,
             ::accede_tm_client::Propagation::#propagation,
             #kind,
-            #text,
-            #rule
-            #work
         },
     );
-    quote! {
-        #(#attrs)*
-        #vis #sig {
-            let __accede_client = #clone;
-            #run #call.await
-        }
-    }
+    quote! { #run #call #key }
+}
+
+/// Generates the closure that maps the function's error to the reason for a rollback.
+fn verdict(rule: &Rule, kind: &TokenStream) -> TokenStream {
+    let (rolls_back, rule) = match rule {
+        Rule::All => (true, quote! { |_| true }),
+        Rule::RollBackOn(rule) => (true, quote! { #rule }),
+        Rule::CommitOn(rule) => (false, quote! { #rule }),
+    };
+    let text = text();
+    quote! { ::accede_tm_client::__macros::verdict(#kind, #text, #rule, #rolls_back) }
 }
 
 /// Wraps the arguments in parentheses that have this span, because the compiler's span for a call
@@ -133,46 +145,28 @@ fn text() -> TokenStream {
     }
 }
 
-/// Wraps the function's body in a future. An unreachable `return` tells the compiler the return
+/// Generates the content of the body's future. An unreachable `return` tells the compiler the return
 /// type before it reaches the first `?`.
-fn work(returned: &Type, statements: &[syn::Stmt]) -> TokenStream {
+fn work(
+    Body {
+        statements,
+        returned,
+        ..
+    }: &Body,
+) -> TokenStream {
     quote! {
-        async move {
-            #[allow(
-                unreachable_code,
-                clippy::diverging_sub_expression,
-                clippy::empty_loop,
-                clippy::let_with_type_underscore,
-                clippy::needless_return
-            )]
-            if false {
-                let __accede_returned: #returned = loop {};
-                return __accede_returned;
-            }
-            #(#statements)*
+        #[allow(
+            unreachable_code,
+            clippy::diverging_sub_expression,
+            clippy::empty_loop,
+            clippy::let_with_type_underscore,
+            clippy::needless_return
+        )]
+        if false {
+            let __accede_returned: #returned = loop {};
+            return __accede_returned;
         }
-    }
-}
-
-fn returned(output: &ReturnType) -> Type {
-    let mut returned = match output {
-        ReturnType::Type(_, returned) => (**returned).clone(),
-        ReturnType::Default => Type::Verbatim(quote! { () }),
-    };
-    ImplToInferred.visit_type_mut(&mut returned);
-    returned
-}
-
-/// Replaces `impl Trait`, which is not allowed in a `let`, with `_`.
-struct ImplToInferred;
-
-impl VisitMut for ImplToInferred {
-    fn visit_type_mut(&mut self, found: &mut Type) {
-        if matches!(found, Type::ImplTrait(_)) {
-            *found = Type::Verbatim(quote_spanned! {found.span()=> _ });
-        } else {
-            visit_mut::visit_type_mut(self, found);
-        }
+        #(#statements)*
     }
 }
 
@@ -191,7 +185,7 @@ mod tests {
             &quote! { pub async fn go(self) -> Result<impl Send, E> { work().await } },
         );
         for part in [
-            "client (& self . tx)",
+            "run (& self . tx ,",
             "Options :: new (\"go\")",
             "from_millis (30000u64)",
             "Propagation :: RequiresNew",

@@ -3,6 +3,7 @@
 // The examples in their documentation are compiled by tests/macros.
 
 mod arguments;
+mod body;
 mod duration;
 mod global_transaction;
 

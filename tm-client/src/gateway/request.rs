@@ -2,7 +2,7 @@
 //! response, and commits or rolls back.
 
 use accede_link::idempotency::{self, Answer, Protocol, Verdict, whole};
-use accede_proto::v1::{self, claim::State, transaction_event, transaction_request};
+use accede_proto::v1::claim::State;
 use http::{Request, Response};
 use http_body_util::Full;
 use tonic::body::Body;
@@ -41,18 +41,7 @@ impl TransactionLayer {
         let digest = idempotency::digest(&head, caller.as_deref(), &body);
         let transaction = self.client.begin(self.options.clone()).await?;
         let content = u64::from_be_bytes(digest.first_chunk().copied().unwrap_or_default());
-        let ask = transaction_request::Body::ClaimKey(v1::ClaimKey {
-            xid: transaction.xid().as_u64(),
-            key,
-            content,
-        });
-        let read = |answer| match answer {
-            transaction_event::Body::Claim(claim) => Some(claim),
-            _ => None,
-        };
-        let inner = &self.client.inner;
-        let claim = inner.request(ask, inner.timeouts.begin, read).await;
-        let claim = claim.map_err(|failed| failed.into_error("claim a key".to_owned()))?;
+        let claim = transaction.claim(key, content).await?;
         match claim.state() {
             State::Fresh => {
                 let request = Request::from_parts(head, Body::new(Full::new(body)));
@@ -76,7 +65,7 @@ impl TransactionLayer {
 
 impl Open {
     pub(super) async fn conclude(
-        self,
+        mut self,
         response: Response<Body>,
         protocol: Protocol,
     ) -> Result<Response<Body>, Refusal> {
