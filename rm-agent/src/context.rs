@@ -23,11 +23,12 @@ pub(crate) enum Kind {
 
 impl Kind {
     /// Returns the kind of local transaction to begin in the current task, which depends on its
-    /// global transaction or `global_lock` scope.
+    /// global transaction, or its `global_lock` or `local` scope.
     pub(crate) fn of_task() -> Self {
         match (accede_link::context::current(), global_lock::limit()) {
             (Some(context), _) => Self::Branch(context),
             (None, Some(limit)) => Self::Checked(limit),
+            (None, None) if accede_link::context::is_local() => Self::Checked(None),
             (None, None) => Self::Plain,
         }
     }

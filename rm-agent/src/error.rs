@@ -2,6 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
+use accede_link::foreign_error::ForeignError;
 use accede_proto::Xid;
 
 use crate::{
@@ -70,15 +71,15 @@ pub enum Error {
     ///
     /// Remedy: Propagate the XID: cover the route with `IncomingXidLayer`, add `OutgoingXidLayer`
     /// or `OutgoingXidMiddleware` to the caller's HTTP client, and start tasks with
-    /// `spawn_in_transaction`. For work that must never join a global transaction, use
-    /// `begin_plain()` or `plain()`.
+    /// `spawn_in_transaction`. Wrap work that must never join a global transaction in `local`, or let
+    /// `LocalIncomingXidLayer` do that for requests without an XID.
     #[error(
         "a write to {resource} was attempted without a global transaction, but its pool \
          requires one. Common causes: the route is not covered by IncomingXidLayer (in axum, \
          routes added after `.layer(…)` are not); the caller's HTTP client has no \
          OutgoingXidLayer or OutgoingXidMiddleware; the task was started with `tokio::spawn` \
-         instead of `spawn_in_transaction`. For work that must never join a global \
-         transaction, use `begin_plain()` or `plain()`"
+         instead of `spawn_in_transaction`. Wrap work that must never join a global \
+         transaction in `local`, or let LocalIncomingXidLayer do that for requests without an XID"
     )]
     WriteOutsideTransaction {
         /// The database's resource name.
@@ -446,6 +447,14 @@ impl From<Error> for sqlx::Error {
             Error::Database { source, .. } => source,
             other => sqlx::Error::AnyDriverError(Box::new(other)),
         }
+    }
+}
+
+/// Lets a `#[global_transaction]` function return `sqlx::Error`. The client's error can be downcast
+/// from the variant that holds this crate's.
+impl ForeignError<Error> for sqlx::Error {
+    fn hold(error: Box<dyn std::error::Error + Send + Sync>) -> Self {
+        Self::AnyDriverError(error)
     }
 }
 

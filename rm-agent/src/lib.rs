@@ -21,6 +21,7 @@ pub mod message;
 #[doc(hidden)]
 pub mod proxied;
 mod registrar;
+mod retry;
 pub mod saga;
 #[cfg(feature = "schema")]
 pub mod schema;
@@ -36,9 +37,10 @@ use accede_at as at;
 pub use accede_link::session::Credentials;
 pub use accede_link::{
     context::{
-        NoTransaction, TransactionContext, carry, current_xid, scope, spawn_in_transaction, suspend,
+        NoTransaction, TransactionContext, carry, current_xid, local, scope, spawn_in_transaction,
+        suspend,
     },
-    propagate,
+    propagate, safety,
 };
 pub use accede_rm_macros::{saga_step, subscriber, tcc, three_phase};
 pub use agent::{
@@ -53,6 +55,7 @@ pub use registrar::{
     ColumnDelta, EscrowLock, LockKey, RefusalCode, Refused, Registered, Registrar, Registration,
     RowCheck,
 };
+pub use retry::retry;
 /// The version of sqlx that this crate uses. Its macros, such as `query!`, look for `sqlx` in the
 /// application's own `Cargo.toml`, so depend on the same version there.
 #[doc(no_inline)]

@@ -1,5 +1,8 @@
 //! The counterpart of SeaORM's `DatabaseConnection`.
 
+use std::sync::Arc;
+
+use accede_link::idempotency::{Answers, HasAnswers};
 use accede_rm_agent::{mariadb, postgres, sqlite};
 use sea_orm::{DatabaseConnection, DbBackend, DbErr, TransactionOptions};
 use sqlx::AssertSqlSafe;
@@ -73,6 +76,12 @@ impl AtDatabase {
 
     fn acquire(&self) -> std::future::Ready<Result<PoolGuard<'_>, DbErr>> {
         std::future::ready(Ok(PoolGuard(&self.0)))
+    }
+}
+
+impl HasAnswers for AtDatabase {
+    fn accede_answers(&self) -> Arc<dyn Answers> {
+        on_any!(&self.0, |pool| pool.accede_answers())
     }
 }
 

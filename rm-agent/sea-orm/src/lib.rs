@@ -16,6 +16,8 @@ mod transaction;
 
 mod database;
 
+use accede_link::foreign_error::ForeignError;
+pub use accede_rm_agent::retry;
 pub use database::AtDatabase;
 use sea_orm::{DbErr, RuntimeErr};
 pub use transaction::AtDatabaseTransaction;
@@ -28,4 +30,11 @@ pub fn is_retryable(error: &DbErr) -> bool {
         return false;
     };
     matches!(cause, RuntimeErr::SqlxError(error) if accede_rm_agent::is_retryable(error))
+}
+
+/// Lets a `#[global_transaction]` function return `DbErr`.
+impl ForeignError<AtDatabase> for DbErr {
+    fn hold(error: Box<dyn std::error::Error + Send + Sync>) -> Self {
+        Self::Custom(error.to_string())
+    }
 }

@@ -5,6 +5,7 @@
 //! ordered, and that a late step has no effect.
 
 mod arguments;
+mod error;
 mod fenced;
 mod unfenced;
 
@@ -14,14 +15,17 @@ use std::{
     time::Duration,
 };
 
-use accede_link::context::{self, TransactionContext};
+use accede_link::{
+    context::{self, TransactionContext, part::Written},
+    safety::Slip,
+};
 use accede_proto::v1::Mode;
 use accede_rules::three_phase::{Knows, May};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use serde::{Serialize, de::DeserializeOwned};
 
-pub use self::unfenced::Unfenced;
+pub use self::{error::HandlerError, unfenced::Unfenced};
 pub(crate) use fenced::HasFences;
 
 use crate::{
@@ -32,6 +36,7 @@ use crate::{
     store::{
         phase_two::finish::{BranchKey, Ended, Job, PhaseTwoError},
         tables::fence::Promise,
+        transaction::writes,
     },
 };
 
@@ -101,59 +106,6 @@ pub(crate) fn current(resource: &str) -> Result<TransactionContext, Error> {
     context::current().ok_or_else(|| Error::NoTransaction {
         what: format!("the action {resource:?}"),
     })
-}
-
-/// Why a phase-two handler failed. Its local transaction is rolled back.
-#[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
-pub enum HandlerError {
-    /// A transient failure. The coordinator retries with backoff.
-    #[error("{0}")]
-    Retry(String),
-    /// A permanent failure. The branch is stuck until an operator repairs it.
-    #[error("{0}")]
-    Definite(String),
-    /// A database error, treated as transient.
-    #[error(transparent)]
-    Database(#[from] sqlx::Error),
-}
-
-/// For handlers that return many kinds of errors. The error is treated as transient, unless it is a
-/// [`HandlerError`] that says otherwise.
-impl From<Box<dyn std::error::Error + Send + Sync>> for HandlerError {
-    fn from(error: Box<dyn std::error::Error + Send + Sync>) -> Self {
-        match error.downcast::<Self>() {
-            Ok(error) => *error,
-            Err(error) => match error.downcast::<sqlx::Error>() {
-                Ok(error) => Self::Database(*error),
-                Err(error) => Self::Retry(error.to_string()),
-            },
-        }
-    }
-}
-
-impl HandlerError {
-    /// Creates a transient error, which is retried.
-    pub fn retry(reason: impl Into<String>) -> Self {
-        Self::Retry(reason.into())
-    }
-
-    /// Creates a permanent error, which is not retried.
-    pub fn definite(reason: impl Into<String>) -> Self {
-        Self::Definite(reason.into())
-    }
-
-    /// Converts this to a phase-two error. `of_database` classifies database errors.
-    pub(crate) fn into_phase_two_error(
-        self,
-        of_database: fn(&sqlx::Error) -> PhaseTwoError,
-    ) -> PhaseTwoError {
-        match self {
-            Self::Retry(reason) => PhaseTwoError::Failed { reason },
-            Self::Definite(reason) => PhaseTwoError::stuck(reason),
-            Self::Database(error) => of_database(&error),
-        }
-    }
 }
 
 /// A transaction type that handlers can run in. This trait is sealed.
@@ -305,7 +257,16 @@ impl<A: Action> Callable<A::Arguments, A::Error, A::Output> for Bound<A> {
                 registrar: &binding.registrar,
                 payload,
             };
-            binding.engine.begin(call, arguments).await
+            let work = context.begin_work(format!("the action {:?}", self.action.resource()));
+            let work = work.map_err(writes::late)?.must_end(Slip::FailedAction);
+            let output = binding.engine.begin(call, arguments).await;
+            if output.is_ok() {
+                context.note_written(Written::Yes);
+                work.end();
+            } else {
+                work.fail("failed");
+            }
+            output
         })
     }
 

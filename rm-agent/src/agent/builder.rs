@@ -96,6 +96,7 @@ pub struct RmAgentBuilder {
     broker: Option<Broker>,
     endpoint: Option<String>,
     requires_transactions: bool,
+    safety: u8,
     expects_messages: bool,
     sweeps_fences: bool,
     limits: AgentLimits,
@@ -126,6 +127,7 @@ impl RmAgentBuilder {
             broker: None,
             endpoint: None,
             requires_transactions: false,
+            safety: 0,
             expects_messages: false,
             sweeps_fences: false,
             limits: AgentLimits::default(),
@@ -323,6 +325,13 @@ impl RmAgentBuilder {
         self.require_transaction()
     }
 
+    /// Raises the [safety level](crate::safety) of the whole process, as `ACCEDE_SAFETY` does. Use 1,
+    /// which implies [`require_transaction`](Self::require_transaction).
+    pub fn safety(mut self, level: u8) -> Self {
+        self.safety = level;
+        self
+    }
+
     /// Sets the agent's limits and timeouts.
     pub fn limits(mut self, limits: AgentLimits) -> Self {
         self.limits = limits;
@@ -357,6 +366,8 @@ impl RmAgentBuilder {
 
     async fn build_and_connect(self) -> Result<RmAgent, Error> {
         let coordinators = self.check()?;
+        crate::safety::raise_to(self.safety)
+            .map_err(|unknown| Error::Configuration(format!("the safety level {unknown}")))?;
         let mut prepared = Prepared::new(&self.names().collect::<Vec<_>>());
         prepared.announce = self.endpoint.map(|endpoint| Announce {
             service: self.name.clone(),

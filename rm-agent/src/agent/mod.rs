@@ -33,8 +33,11 @@ mod three_phase_timeout;
 
 use std::{fmt, sync::Arc, time::Duration};
 
+use accede_link::context::rollback::{self, RollsBack};
 pub use accede_link::session::{SessionLimits, SessionStatus};
+use accede_proto::Xid;
 pub use builder::RmAgentBuilder;
+use futures_util::future::BoxFuture;
 pub use limits::AgentLimits;
 pub(crate) use messages::Coordinator;
 pub(crate) use participant::{Finish, Receive, StepRunner};
@@ -78,6 +81,12 @@ struct Inner {
     pools: Pools,
 }
 
+impl RollsBack for Inner {
+    fn roll_back<'a>(&'a self, xid: Xid, reason: &'a str) -> BoxFuture<'a, bool> {
+        Box::pin(self.pools.doom(xid, reason))
+    }
+}
+
 impl fmt::Debug for RmAgent {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("RmAgent")
@@ -93,9 +102,9 @@ impl RmAgent {
     }
 
     fn new(running: Running, pools: Pools) -> Self {
-        Self {
-            inner: Arc::new(Inner { running, pools }),
-        }
+        let inner = Arc::new(Inner { running, pools });
+        rollback::offer(&inner);
+        Self { inner }
     }
 
     /// Returns the pool of the PostgreSQL database with this resource name.

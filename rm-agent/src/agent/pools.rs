@@ -2,6 +2,7 @@
 
 use std::{collections::BTreeMap, fmt, sync::Arc, time::Duration};
 
+use accede_proto::Xid;
 use sqlx::{MySql, Postgres, Sqlite};
 use tokio::time::timeout;
 
@@ -62,6 +63,16 @@ macro_rules! served {
                     return Ok(Arc::new(pool.clone()));
                 })*
                 Err(self.unknown(None, name))
+            }
+
+            /// Makes a transaction roll back through any of the databases, and returns whether it will.
+            pub(super) async fn doom(&self, xid: Xid, reason: &str) -> bool {
+                $(for pool in self.$pools.values() {
+                    if pool.doom(xid, reason).await {
+                        return true;
+                    }
+                })*
+                false
             }
 
             /// Ends all XA branches that are kept open, waiting up to `timeout_each` per database.

@@ -18,7 +18,7 @@ use std::{fmt, ops::DerefMut, sync::Arc};
 
 use accede_link::idempotency::Caller;
 use http::request::Parts;
-use tokio::sync::{Mutex, MutexGuard};
+use tokio::sync::{Mutex, MutexGuard, OwnedSemaphorePermit};
 use uuid::Uuid;
 
 pub use self::service::Idempotent;
@@ -116,6 +116,7 @@ pub struct Once<DB: InboxTables = sqlx::Postgres> {
 #[derive(Debug)]
 struct Work<DB: InboxTables> {
     tx: Option<AtTransaction<DB>>,
+    permit: Option<OwnedSemaphorePermit>,
     is_answered: bool,
 }
 
@@ -132,6 +133,7 @@ impl<DB: InboxTables> Once<DB> {
     fn new(pool: AtPool<DB>) -> Self {
         let work = Work {
             tx: None,
+            permit: None,
             is_answered: false,
         };
         Self {
@@ -152,6 +154,9 @@ impl<DB: InboxTables> Once<DB> {
         if work.is_answered {
             let reason = "the handler has already responded to its request".to_owned();
             return Err(Error::Broken { reason }.into());
+        }
+        if work.tx.is_none() && work.permit.is_none() {
+            work.permit = self.pool.admit_request().await?;
         }
         let tx = match (work.tx.take(), current_xid()) {
             (Some(tx), _) => tx,
@@ -174,9 +179,10 @@ impl<DB: InboxTables> Once<DB> {
     }
 
     /// Marks the request as responded to, and returns its transaction if one was begun.
-    async fn end(self) -> Option<AtTransaction<DB>> {
+    async fn end(self) -> Option<(AtTransaction<DB>, Option<OwnedSemaphorePermit>)> {
         let mut work = self.work.lock().await;
         work.is_answered = true;
-        work.tx.take()
+        let permit = work.permit.take();
+        Some((work.tx.take()?, permit))
     }
 }

@@ -150,7 +150,7 @@ async fn conclude<DB: InboxTables>(
     response: Response<Body>,
     protocol: Protocol,
 ) -> Result<Response<Body>, Refusal> {
-    let Some(mut tx) = once.end().await else {
+    let Some((mut tx, _permit)) = once.end().await else {
         return Ok(response);
     };
     let answer = Answer::read(response).await.ok_or(Refusal::AnswerBody)?;

@@ -6,20 +6,29 @@ pub(super) mod cache;
 pub(super) mod connection;
 mod plain;
 pub(super) mod replaceable;
+mod requests;
 pub(crate) mod retirement;
 #[cfg(feature = "schema")]
 pub(super) mod single;
 mod single_statement;
 pub(super) mod start_check;
 
-use std::{collections::HashSet, fmt, sync::Arc, time::Duration};
+use std::{
+    collections::HashSet,
+    fmt,
+    sync::{Arc, Once},
+    time::Duration,
+};
 
 use accede_connect::{Login, Probe, Server};
 use accede_link::context::{TransactionContext, waiting_xid};
 use accede_proto::Xid;
 use futures_util::future::BoxFuture;
 use sqlx::{Pool, SqlSafeStr, pool::PoolConnection};
-use tokio::{sync::Notify, time::sleep};
+use tokio::{
+    sync::{Notify, Semaphore},
+    time::sleep,
+};
 
 use super::{
     PoolSettings,
@@ -40,7 +49,7 @@ use super::{
     },
     xa::Ending,
 };
-use crate::{context::Kind, error::Error, limits, registrar::Registrar};
+use crate::{context::Kind, error::Error, limits, registrar::Registrar, safety};
 
 /// A connection pool for one database whose transactions take part in global transactions. Clones
 /// are cheap and share the connections.
@@ -64,6 +73,8 @@ struct Inner<DB: Dialect> {
     lock_wait: Duration,
     pool_settings: PoolSettings,
     waiters: Waiters,
+    /// The permits for [`AtPool::admit_request`].
+    requests: Arc<Semaphore>,
     /// Wakes the relay when this process writes a message, so that it need not wait for its next
     /// poll.
     written: Notify,
@@ -120,6 +131,7 @@ impl<DB: Dialect> AtPool<DB> {
     ) -> Self {
         let inner = Inner {
             resource,
+            requests: requests::permits(connections.application.pool()),
             connection_cache: connections.application,
             step_cache: connections.steps,
             phase_two_cache: ConnectionCache::private(connections.phase_two.clone(), true),
@@ -212,7 +224,7 @@ impl<DB: Dialect> AtPool<DB> {
 
     /// Whether writes need a global transaction.
     pub(super) fn requires_transaction(&self) -> bool {
-        self.inner.pool_settings.requires_transaction
+        self.inner.pool_settings.requires_transaction || safety::is_on()
     }
 
     /// Whether a transaction is waiting for a connection.
@@ -227,10 +239,12 @@ impl<DB: Dialect> AtPool<DB> {
         if !DB::refuses_write(&error, alone) {
             return error;
         }
-        Error::WriteOutsideTransaction {
-            resource: Arc::clone(&self.inner.resource),
-        }
-        .into()
+        let resource = Arc::clone(&self.inner.resource);
+        let refusal = Error::WriteOutsideTransaction { resource };
+        // Nobody may see the result of a task that has lost its context.
+        static LOGGED: Once = Once::new();
+        LOGGED.call_once(|| tracing::warn!("{refusal}. This is logged only once"));
+        refusal.into()
     }
 
     /// Checks that the database is reachable and has Accede's tables.
@@ -258,7 +272,7 @@ impl<DB: Dialect> AtPool<DB> {
 
     /// The kind of local transaction that the current task would begin.
     pub(super) fn kind(&self) -> Kind {
-        Kind::of_task_in(self.inner.pool_settings.requires_transaction)
+        Kind::of_task_in(self.requires_transaction())
     }
 
     /// Begins a transaction: a branch of the current task's global transaction, or a plain local
@@ -416,7 +430,7 @@ impl<DB: Dialect> AtPool<DB> {
         Box::pin(async move {
             let pooled = self.acquire_for(kind).await?;
             let connection = AtConnection::new(self.clone(), pooled, kind, ending);
-            Ok(AtTransaction(connection))
+            Ok(AtTransaction(Box::new(connection)))
         })
     }
 

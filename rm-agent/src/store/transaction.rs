@@ -13,24 +13,21 @@ pub(super) mod modes;
 pub(super) mod nesting;
 pub(crate) mod outcome;
 mod raw;
-pub(super) mod retry;
+pub(crate) mod retry;
+mod run;
 pub(super) mod savepoint;
 pub(super) mod state;
 pub(super) mod statement;
 pub(crate) mod watch;
+pub(crate) mod writes;
 
-use std::{fmt, sync::Arc};
+use std::fmt;
 
 use accede_proto::Xid;
-use futures_util::{
-    StreamExt as _, TryStreamExt as _,
-    stream::{self, BoxStream},
-};
-use sqlx::Either;
 
 pub use self::autocommit::AtPoolConnection;
 use super::{
-    dialect::{Dialect, Failed, Step, Steps},
+    dialect::Dialect,
     pool::{AtPool, connection::PooledConnection},
     transaction::{
         branch::Branch,
@@ -40,6 +37,7 @@ use super::{
         state::{CANCELLED, State},
         statement::Statement,
         watch::Watch,
+        writes::Writes,
     },
     xa::Ending,
 };
@@ -58,7 +56,10 @@ use crate::{
 /// statement. Dropping the transaction rolls it back. So does dropping the future of any of its
 /// methods before it completes, after which the transaction can only be rolled back.
 #[derive(Debug)]
-pub struct AtTransaction<DB: Dialect>(pub(super) AtConnection<DB>);
+pub struct AtTransaction<DB: Dialect>(
+    /// Boxed, because the application's futures hold several copies.
+    pub(super) Box<AtConnection<DB>>,
+);
 
 deref_to_connection!(AtTransaction: 0, AtConnection, Dialect);
 
@@ -136,6 +137,7 @@ pub struct AtConnection<DB: Dialect> {
     /// The connection comes from [`AtPool::acquire`] and has no transaction, so each statement
     /// commits.
     pub(super) autocommits: bool,
+    pub(super) writes: Writes,
 }
 
 impl<DB: Dialect> fmt::Debug for AtConnection<DB> {
@@ -176,6 +178,7 @@ impl<DB: Dialect> AtConnection<DB> {
             kind,
             modes: Modes::default(),
             autocommits: false,
+            writes: Writes::of_transaction(kind),
         }
     }
 
@@ -183,6 +186,14 @@ impl<DB: Dialect> AtConnection<DB> {
     #[must_use]
     pub fn xid(&self) -> Option<Xid> {
         self.branch.as_ref().and_then(|branch| branch.xid)
+    }
+
+    /// The writes that the application's next statement belongs to.
+    pub(in crate::store) fn next_writes(&self) -> Writes {
+        match self.autocommits {
+            true => self.pool.next_writes(),
+            false => self.writes.clone(),
+        }
     }
 
     /// Whether the transaction is read-only because the pool requires a global transaction for
@@ -218,174 +229,6 @@ impl<DB: Dialect> AtConnection<DB> {
         let branch = self.branch.as_ref().expect("only called for a branch");
         let xid = branch.xid.filter(|_| DB::STATEMENTS_WAIT);
         Watch::new(&self.pool, xid, branch.backend)
-    }
-
-    /// Runs one statement. If the future is dropped midway, the transaction can only be rolled
-    /// back.
-    pub(super) async fn start(
-        &mut self,
-        statement: Statement<DB>,
-    ) -> Result<Steps<'_, DB>, sqlx::Error> {
-        if self.autocommits {
-            return self.start_autocommit(statement).await;
-        }
-        self.roll_back_dropped().await?;
-        if self.branch.is_none() {
-            return self.start_non_branch(statement).await;
-        }
-        let statement = self.normalize(statement).await?;
-        if let Some(command) = DB::read_savepoint(statement.sql.as_str()) {
-            let done = self.run_savepoint(command).await?;
-            return Ok(stream::iter([Ok(Either::Left(done))]).boxed());
-        }
-        if let Some(pieces) = statement.split(DB::split) {
-            let steps = self.run_pieces(pieces).await?;
-            return Ok(stream::iter(steps.into_iter().map(Ok)).boxed());
-        }
-        self.begin_if_needed_to_plan().await?;
-        let was = self.usable()?;
-        let plan = self.plan(&statement, &was).await?;
-        DB::note_statement(self, &statement, &plan);
-        if was == State::Idle {
-            self.begin_branch().await?;
-        }
-        if self.own_branch().basis.reads {
-            let taken = DB::take_snapshot(self).await;
-            taken.map_err(|error| self.fail_with(error))?;
-        }
-        if DB::only_reads(&plan) {
-            return Ok(self.read(statement));
-        }
-        match DB::run(self, statement, &plan).await {
-            Ok(steps) => {
-                self.state = State::Open;
-                Ok(stream::iter(steps.into_iter().map(Ok)).boxed())
-            }
-            Err(Failed { error, alone }) => {
-                DB::learn(&self.pool, &error);
-                if alone {
-                    self.state = State::Open;
-                    self.retryable = false;
-                    return Err(error);
-                }
-                Err(self.fail_with(error))
-            }
-        }
-    }
-
-    /// Runs a statement outside a branch, without analyzing it.
-    async fn start_non_branch(
-        &mut self,
-        statement: Statement<DB>,
-    ) -> Result<Steps<'_, DB>, sqlx::Error> {
-        self.write_deferred().await?;
-        self.begin_non_branch().await?;
-        let only_reads = self.only_reads();
-        let Self {
-            pool,
-            pooled,
-            retryable,
-            ..
-        } = self;
-        let steps = pooled.fetch_many(statement).map_err(move |error| {
-            *retryable = is_retryable(&error);
-            if only_reads {
-                pool.name_refusal(error, false)
-            } else {
-                error
-            }
-        });
-        Ok(steps.boxed())
-    }
-
-    /// Runs a branch's statement that neither changes nor locks any row.
-    fn read(&mut self, statement: Statement<DB>) -> Steps<'_, DB> {
-        let watch = self.watch();
-        self.state = State::Open;
-        let state = &mut self.state;
-        let steps = watch.watch_steps(self.pooled.fetch_many(statement));
-        let steps = steps.inspect_err(|error| {
-            // After an error that rolled back more than the statement, a COMMIT may silently roll
-            // back.
-            if !DB::is_statement_level_error(error) {
-                *state = State::Broken(accede_connect::explain(error));
-            }
-        });
-        steps.boxed()
-    }
-
-    /// Runs the statements of a multi-statement text. None of them runs if one is refused.
-    async fn run_pieces(
-        &mut self,
-        pieces: Vec<Statement<DB>>,
-    ) -> Result<Vec<Step<DB>>, sqlx::Error> {
-        self.begin_if_needed_to_plan().await?;
-        if matches!(self.state, State::Idle | State::Open) {
-            let statements = pieces
-                .iter()
-                .filter(|piece| DB::read_savepoint(piece.sql.as_str()).is_none());
-            for piece in statements {
-                let was = self.usable()?;
-                let plan = self.plan(piece, &was).await?;
-                self.state = was;
-                // Later statements cannot be planned yet, because their names may resolve to other
-                // tables.
-                if DB::changes_names(&plan) {
-                    break;
-                }
-            }
-        }
-        let mut steps = Vec::new();
-        for piece in pieces {
-            let started: BoxStream<'_, _> = Box::pin(self.start(piece)).await?;
-            steps.extend(started.try_collect::<Vec<Step<DB>>>().await?);
-        }
-        Ok(steps)
-    }
-
-    /// Plans a statement of a branch. If the statement is refused, restores the transaction's
-    /// previous state, `was`.
-    async fn plan(
-        &mut self,
-        statement: &Statement<DB>,
-        was: &State,
-    ) -> Result<Arc<DB::Plan>, sqlx::Error> {
-        let watch = self.watch();
-        let planning = self.plan_renewing(statement, *was == State::Idle);
-        match watch.over(planning).await {
-            Ok(plan) => Ok(plan),
-            Err(error) => match Error::from_sqlx(&error) {
-                None | Some(Error::Database { .. }) => Err(self.fail_with(error)),
-                // The statement was refused before it ran, so the transaction can continue.
-                Some(_) => {
-                    self.state = was.clone();
-                    Err(error)
-                }
-            },
-        }
-    }
-
-    /// Plans a statement. The connection may have died while in the pool, and is replaced if no
-    /// work has been done on it yet (`idle`).
-    async fn plan_renewing(
-        &mut self,
-        statement: &Statement<DB>,
-        idle: bool,
-    ) -> Result<Arc<DB::Plan>, sqlx::Error> {
-        let mut renewals = if idle {
-            self.pool.sqlx_pool().size()
-        } else {
-            0
-        };
-        loop {
-            match DB::plan(self, statement).await {
-                Err(error) if renewals > 0 && DB::is_lost(&error) => {
-                    renewals -= 1;
-                    self.pooled.renew(self.pool.sqlx_pool()).await?;
-                }
-                result => return result,
-            }
-        }
     }
 
     /// Checks that the transaction can continue, marks it busy, and returns its previous state.

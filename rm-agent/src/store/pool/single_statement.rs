@@ -8,12 +8,17 @@ use crate::{
     context::Kind,
     store::{
         dialect::{Dialect, Step, Steps},
-        transaction::{retry::Retry, statement::Statement},
+        transaction::{retry::Retry, statement::Statement, writes::Writes},
         xa::Ending,
     },
 };
 
 impl<DB: Dialect> AtPool<DB> {
+    /// The writes of a statement outside an explicit transaction.
+    pub(in crate::store) fn next_writes(&self) -> Writes {
+        Writes::of_single_statement(self.kind())
+    }
+
     /// Runs a statement outside an explicit transaction.
     pub(in crate::store) async fn start(
         &self,

@@ -8,6 +8,7 @@ use super::{
     retry::Retry,
     savepoint::{AtSavepoint, Savepoints},
     statement::Statement,
+    writes::Writes,
 };
 use crate::{
     context::Kind,
@@ -23,7 +24,7 @@ use crate::{
 /// Each statement commits by itself. Inside a global transaction it is its own branch, and its rows
 /// are read before the first one is returned.
 #[derive(Debug)]
-pub struct AtPoolConnection<DB: Dialect>(AtConnection<DB>);
+pub struct AtPoolConnection<DB: Dialect>(Box<AtConnection<DB>>);
 
 deref_to_connection!(AtPoolConnection: 0, AtConnection, Dialect);
 
@@ -50,7 +51,7 @@ pub(in crate::store) struct OneTransaction<'c, DB: Dialect>(
 
 impl<DB: Dialect> Drop for OneTransaction<'_, DB> {
     fn drop(&mut self) {
-        self.0.autocommits = true;
+        (self.0.autocommits, self.0.writes) = (true, Writes::default());
     }
 }
 
@@ -72,6 +73,7 @@ impl<DB: Dialect> AtConnection<DB> {
         (self.kind, self.state) = (kind, State::Idle);
         self.branch = Branch::new(kind, &self.pool, Ending::Recorded);
         self.savepoints = Savepoints::new(DB::SAVEPOINTS_REPLACE);
+        self.writes = Writes::of_transaction(kind);
         self.deferred.clear();
         self.resume().await?;
         Ok(kind)

@@ -6,7 +6,7 @@ use std::{
 };
 
 use accede_link::context::TransactionContext;
-use accede_proto::{Xid, v1::Mode};
+use accede_proto::{Xid, checks::LOST_WRITES, v1::Mode};
 use bytes::Bytes;
 
 use super::outcome::Outcome;
@@ -145,26 +145,40 @@ impl<DB: Dialect> Branch<DB> {
     }
 
     /// Makes a global transaction roll back, by registering a branch and reporting its outcome as
-    /// unknown. The registration alone already prevents a commit.
+    /// unknown. Returns whether it has registered, which alone already prevents a commit.
     pub(in crate::store) async fn doom(
         pool: &AtPool<DB>,
         ending: Ending,
         xid: Xid,
         detail: String,
-    ) {
+    ) -> bool {
         let branch = Self::new(Kind::Branch(TransactionContext::new(xid)), pool, ending);
         let branch = branch.expect("a branch with an XID is not plain");
         let registered = branch.register(pool, xid, RowLocks::default(), Vec::new());
-        match registered.await {
-            Ok((_, outcome)) => outcome.doomed(detail),
-            Err(error) => tracing::info!(%xid, %error, "could not make the transaction roll back"),
+        let doomed = registered.await.map(|(_, outcome)| outcome.doomed(detail));
+        if let Err(error) = &doomed {
+            tracing::info!(%xid, %error, "could not make the transaction roll back");
         }
+        doomed.is_ok()
     }
 
     /// The commit deadline, `give_up` after `sent`, as a duration since the branch's BEGIN.
     pub(in crate::store) fn left(&self, sent: Instant, give_up: Duration) -> Duration {
         let begun = self.begun.expect("a branch with changes has begun");
         left(begun, sent, give_up)
+    }
+}
+
+impl<DB: Dialect> AtPool<DB> {
+    /// Like [`Branch::doom`], for a request that has failed after a write.
+    pub(crate) async fn doom(&self, xid: Xid, reason: &str) -> bool {
+        Branch::doom(
+            self,
+            Ending::Recorded,
+            xid,
+            format!("{LOST_WRITES}{reason}"),
+        )
+        .await
     }
 }
 

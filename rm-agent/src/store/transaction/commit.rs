@@ -24,7 +24,12 @@ impl<DB: Dialect> AtConnection<DB> {
 
     /// The future is boxed, so that the compiler need not look into it to prove a caller's `Send`.
     pub(super) fn finish(&mut self) -> BoxFuture<'_, Result<(), sqlx::Error>> {
-        Box::pin(self.commit_if_open())
+        Box::pin(async move {
+            let running = self.writes.commit();
+            let result = self.commit_if_open().await;
+            running.end_commit(result.as_ref().err());
+            result
+        })
     }
 
     async fn commit_if_open(&mut self) -> Result<(), sqlx::Error> {
@@ -72,14 +77,15 @@ impl<DB: Dialect> AtConnection<DB> {
     async fn finish_branch(&mut self, branch: &mut Branch<DB>) -> Result<(), sqlx::Error> {
         DB::collect(self, branch).await?;
         if let (Some(xid), Ending::Prepared) = (branch.xid, branch.ending) {
-            return DB::prepare(self, xid, branch).await;
+            let prepared = DB::prepare(self, xid, branch).await;
+            return prepared.inspect(|()| self.writes.note_registered());
         }
         let written = DB::written(self, branch).await?;
         let Written { locks, record } = written.with_messages(branch.publishes);
         match (branch.xid, record) {
             (Some(xid), Some(record)) => {
                 let committed = self.commit_branch(xid, branch, locks, record).await;
-                committed.map_err(Into::into)
+                Ok(committed.inspect(|()| self.writes.note_registered())?)
             }
             // An undo record is written only for a net change. Without one, the row locks of the
             // rows that the transaction relied on must still be checked with the coordinator.

@@ -24,6 +24,7 @@ impl<DB: Dialect> AtConnection<DB> {
             self.write_deferred().await?;
             self.begin_non_branch().await?;
         } else {
+            self.writes.begin_work()?;
             if self.usable()? == State::Idle {
                 self.begin_branch().await?;
             }

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use accede_link::context::current_xid;
+use accede_link::context::{self, attempt, current_xid};
 use accede_proto::Xid;
 use futures_util::future::BoxFuture;
 
@@ -72,9 +72,21 @@ pub(super) fn holder_in(error: &sqlx::Error) -> Option<Xid> {
     }
 }
 
+/// Whether the error stays unless a read from before the local transaction is repeated, which only
+/// the application can do.
+pub(super) fn stays_stale(error: &sqlx::Error) -> bool {
+    matches!(
+        Error::from_sqlx(error),
+        Some(Error::StaleRead {
+            is_read_again: false,
+            ..
+        })
+    )
+}
+
 /// Counts the attempts of one local transaction.
 #[derive(Debug)]
-pub(in crate::store) struct Retry {
+pub(crate) struct Retry {
     attempt: u32,
     pause: Duration,
     until: Instant,
@@ -83,7 +95,7 @@ pub(in crate::store) struct Retry {
 }
 
 impl Retry {
-    pub(in crate::store) fn new(lock_wait: Duration) -> Self {
+    pub(crate) fn new(lock_wait: Duration) -> Self {
         Self {
             until: clock::now() + lock_wait,
             attempt: 1,
@@ -95,7 +107,7 @@ impl Retry {
 
     /// Starts counting again if the row has passed to another transaction, so that a queue which
     /// moves uses up no attempts. That needs a global transaction, whose deadline ends the attempts.
-    fn note_holder(&mut self, holder: Option<Xid>) {
+    pub(crate) fn note_holder(&mut self, holder: Option<Xid>) {
         let Some(holder) = holder.filter(|_| current_xid().is_some()) else {
             return;
         };
@@ -111,29 +123,22 @@ impl Retry {
     /// Whether to retry after this error.
     pub(in crate::store) fn may_retry(&mut self, error: &sqlx::Error) -> bool {
         self.note_holder(holder_in(error));
-        // A retry does not repeat reads made before the local transaction; only the application
-        // can.
-        let stays_stale = matches!(
-            Error::from_sqlx(error),
-            Some(Error::StaleRead {
-                is_read_again: false,
-                ..
-            })
-        );
-        self.has_attempts() && crate::is_retryable(error) && !stays_stale
+        self.has_attempts() && crate::is_retryable(error) && !stays_stale(error)
     }
 
     /// Whether another attempt is allowed. Attempts continue until the timeout, because a
     /// transaction may be refused many times just so that other transactions get a row or a
     /// connection first.
-    pub(in crate::store) fn has_attempts(&self) -> bool {
+    pub(crate) fn has_attempts(&self) -> bool {
         self.attempt < limits::LOCAL_ATTEMPTS || clock::now() < self.until
     }
 
     /// Waits before the next attempt, with exponential backoff and jitter, and at least for the
     /// delay that the coordinator's refusal suggests, up to the backoff's cap.
-    pub(in crate::store) async fn pause(&mut self, error: Option<&sqlx::Error>) {
+    pub(crate) async fn pause(&mut self, error: Option<&sqlx::Error>) {
         self.attempt += 1;
+        attempt::note(|attempt| attempt.conflict = None);
+        context::current().inspect(|context| context.note_conflict(None));
         let hint = match error.and_then(Error::from_sqlx) {
             Some(Error::Refused(refused)) => refused.retry_after.unwrap_or_default(),
             _ => Duration::ZERO,

@@ -1,6 +1,6 @@
 //! Savepoints in a local transaction, and the branch state that they roll back.
 
-use super::{AtConnection, state::State, statement::Statement};
+use super::{AtConnection, state::State, statement::Statement, writes::Writes};
 use crate::at::{
     savepoint::SavepointCommand,
     undo::{Changes, Mark},
@@ -33,6 +33,7 @@ impl<DB: Dialect> Drop for AtSavepoint<'_, DB> {
         if self.is_transaction {
             // The connection rolls back what is open before its next statement, or when it is dropped.
             self.transaction.autocommits = true;
+            self.transaction.writes = Writes::default();
         } else if !self.ended {
             self.transaction.savepoints.drop_from(self.depth);
         }
@@ -154,6 +155,9 @@ impl<DB: Dialect> AtConnection<DB> {
                 DB::after_savepoint(self, &command).await?;
                 self.state = State::Open;
                 self.retryable = false;
+                if returns {
+                    self.writes.note_rollback_to_savepoint();
+                }
                 Ok(done)
             }
             // There is no savepoint with that name.

@@ -17,6 +17,7 @@ use super::{
     AtConnection, AtTransaction,
     answer::{Answer, AnswerNotes},
     savepoint::AtSavepoint,
+    writes::{self, Writes},
 };
 use crate::store::{
     dialect::{Concurrent, Dialect, Driver, Step, Steps},
@@ -226,10 +227,19 @@ pub(in crate::store) async fn first_row<DB: Database>(
     Ok(first)
 }
 
+/// Starts a statement of the application, and reports what becomes of it.
+macro_rules! start {
+    ($executor:expr, $writes:expr, $statement:expr) => {{
+        let statement = $statement?;
+        let running = $writes.statement(writes::may_write(statement.sql.as_str()))?;
+        running.follow::<DB>($executor.start(statement).await)
+    }};
+}
+
 /// Implements sqlx's `Executor` for types whose statements go through `start`. Prepare and describe
 /// calls neither write nor lock, so they go directly to the connection.
 macro_rules! executor {
-    ($($database:ident, $type:ty: |$this:ident| $pooled:expr;)*) => {
+    ($($database:ident, $type:ty: |$this:ident| $pooled:expr, $writes:expr;)*) => {
         $(impl<'c, DB: $database> sqlx::Executor<'c> for $type {
             type Database = DB;
 
@@ -238,8 +248,8 @@ macro_rules! executor {
                 'c: 'e,
                 E: 'q + Execute<'q, DB>,
             {
-                let statement = Statement::take(query);
-                stream::once(async move { self.start(statement?).await })
+                let ($this, statement) = (self, Statement::take(query));
+                stream::once(async move { start!($this, $writes, statement) })
                     .try_flatten()
                     .boxed()
             }
@@ -252,8 +262,8 @@ macro_rules! executor {
                 'c: 'e,
                 E: 'q + Execute<'q, DB>,
             {
-                let statement = Statement::take(query);
-                Box::pin(async move { first_row::<DB>(self.start(statement?).await?).await })
+                let ($this, statement) = (self, Statement::take(query));
+                Box::pin(async move { first_row::<DB>(start!($this, $writes, statement)?).await })
             }
 
             fn prepare_with<'e>(
@@ -280,11 +290,11 @@ macro_rules! executor {
 }
 
 executor! {
-    Dialect, &'c mut AtConnection<DB>: |connection| connection.pooled();
-    Dialect, &'c mut AtTransaction<DB>: |transaction| transaction.0.pooled();
-    Dialect, &'c mut AtSavepoint<'_, DB>: |savepoint| AtConnection::pooled(savepoint);
-    Dialect, &'c AtPool<DB>: |pool| PooledConnection::new(pool.acquire_direct().await?);
-    OwnTables, &'c mut FencedTransaction<DB>: |transaction| transaction.pooled();
-    Concurrent, &'c mut XaConnection<DB>: |connection| connection.pooled();
-    Concurrent, &'c mut XaTransaction<DB>: |transaction| transaction.0.pooled();
+    Dialect, &'c mut AtConnection<DB>: |connection| connection.pooled(), connection.next_writes();
+    Dialect, &'c mut AtTransaction<DB>: |tx| tx.0.pooled(), tx.next_writes();
+    Dialect, &'c mut AtSavepoint<'_, DB>: |savepoint| AtConnection::pooled(savepoint), savepoint.next_writes();
+    Dialect, &'c AtPool<DB>: |pool| PooledConnection::new(pool.acquire_direct().await?), pool.next_writes();
+    OwnTables, &'c mut FencedTransaction<DB>: |tx| tx.pooled(), Writes::default();
+    Concurrent, &'c mut XaConnection<DB>: |connection| connection.pooled(), connection.writes.clone();
+    Concurrent, &'c mut XaTransaction<DB>: |tx| tx.0.pooled(), tx.writes.clone();
 }

@@ -159,7 +159,13 @@ impl<DB: Concurrent> XaPool<DB> {
     /// acquired in time. [`Error::Configuration`] in a [`global_lock`](crate::global_lock) scope
     /// outside a global transaction, because XA does not know which rows to check.
     pub async fn begin(&self) -> Result<XaTransaction<DB>, sqlx::Error> {
-        self.begin_as(self.at.kind()).await
+        match self.at.kind() {
+            // The database keeps an XA branch's locks, so an ordinary write needs no check.
+            Kind::Checked(_) if crate::global_lock::limit().is_none() => {
+                self.begin_as(Kind::Plain).await
+            }
+            kind => self.begin_as(kind).await,
+        }
     }
 
     /// Begins a branch of the global transaction `xid`, regardless of the current task's
@@ -222,7 +228,7 @@ impl<DB: Concurrent> XaPool<DB> {
         }
         let pooled = self.at.acquire_for(kind).await?;
         let connection = XaConnection::new(self.at.clone(), pooled, kind);
-        Ok(XaTransaction(connection))
+        Ok(XaTransaction(Box::new(connection)))
     }
 
     /// Runs `work` in a transaction and commits it, like [`AtPool::run`].

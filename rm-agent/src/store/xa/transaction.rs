@@ -25,6 +25,7 @@ use crate::{
             state::{CANCELLED, State},
             statement::Statement,
             watch::Watch,
+            writes::Writes as Reported,
         },
     },
 };
@@ -43,7 +44,7 @@ use crate::{
 /// first statement. Dropping the transaction rolls it back. So does dropping the future of any of
 /// its methods before it completes, after which the transaction can only be rolled back.
 #[derive(Debug)]
-pub struct XaTransaction<DB: Concurrent>(pub(in crate::store) XaConnection<DB>);
+pub struct XaTransaction<DB: Concurrent>(pub(in crate::store) Box<XaConnection<DB>>);
 
 deref_to_connection!(XaTransaction: 0, XaConnection, Concurrent);
 
@@ -62,7 +63,10 @@ impl<DB: Concurrent> XaTransaction<DB> {
     /// transaction. Use [`Error::from_sqlx`] to extract a refusal, and [`is_retryable`] to decide
     /// whether to retry the local transaction.
     pub async fn commit(mut self) -> Result<(), sqlx::Error> {
-        self.0.finish().await
+        let running = self.0.writes.commit();
+        let result = Box::pin(self.0.finish()).await;
+        running.end_commit(result.as_ref().err());
+        result
     }
 
     /// Rolls back the transaction. A branch's statements leave nothing behind, in the database or
@@ -71,7 +75,7 @@ impl<DB: Concurrent> XaTransaction<DB> {
     /// # Errors
     /// Fails if the connection is lost, in which case the database rolls back on its own.
     pub async fn rollback(mut self) -> Result<(), sqlx::Error> {
-        let XaConnection { pooled, state, .. } = &mut self.0;
+        let XaConnection { pooled, state, .. } = &mut *self.0;
         pooled.note_interruption(state);
         pooled.roll_back().await
     }
@@ -101,6 +105,9 @@ pub struct XaConnection<DB: Concurrent> {
     /// A statement has written, or may have done so.
     has_written: bool,
     retryable: bool,
+    /// The pool requires a global transaction for writes, and there is none.
+    only_reads: bool,
+    pub(in crate::store) writes: Reported,
 }
 
 impl<DB: Concurrent> fmt::Debug for XaConnection<DB> {
@@ -130,6 +137,8 @@ impl<DB: Concurrent> XaConnection<DB> {
             branch,
             has_written: false,
             retryable: false,
+            only_reads: matches!(kind, Kind::ReadOnly),
+            writes: Reported::of_transaction(kind),
         }
     }
 
@@ -149,12 +158,6 @@ impl<DB: Concurrent> XaConnection<DB> {
     async fn resume(&mut self) -> Result<(), sqlx::Error> {
         let resumed = self.pooled.resume().await;
         resumed.map_err(|error| broken_by(&mut self.state, error))
-    }
-
-    /// Whether the transaction is read-only because the pool requires a global transaction for
-    /// writes and there is none.
-    fn only_reads(&self) -> bool {
-        self.branch.is_none() && self.at.requires_transaction()
     }
 
     async fn finish(&mut self) -> Result<(), sqlx::Error> {
@@ -186,7 +189,7 @@ impl<DB: Concurrent> XaConnection<DB> {
         {
             let locks = RowLocks::default();
             let prepare = DB::prepare_xa(&self.at, &mut self.pooled, xid, &branch, locks);
-            return prepare.await.map_err(Into::into);
+            return Ok(prepare.await.inspect(|()| self.writes.note_registered())?);
         }
         let commit = DB::commit_unwritten(&mut self.pooled);
         DB::send(self.pooled.get(), commit).await?;
@@ -199,8 +202,13 @@ impl<DB: Concurrent> XaConnection<DB> {
             let watch = Watch::new(&self.at, self.xid(), None);
             return watch.over(DB::begin_xa(self)).await;
         }
-        let only_reads = self.only_reads();
-        DB::begin_non_branch(&mut self.pooled, &self.at, only_reads, Default::default()).await
+        DB::begin_non_branch(
+            &mut self.pooled,
+            &self.at,
+            self.only_reads,
+            Default::default(),
+        )
+        .await
     }
 
     /// Rewrites a branch's statement whose meaning depends on the session's settings, which BEGIN
@@ -231,6 +239,11 @@ impl<DB: Concurrent> XaConnection<DB> {
             DB::read_savepoint(sql),
             Some(SavepointCommand::RollBackTo(_))
         );
+        if returns {
+            self.writes.note_rollback_to_savepoint();
+        } else if seen.writes != Writes::No {
+            self.writes.begin_work()?;
+        }
         self.pooled.note_interruption(&self.state);
         let recovers = matches!(self.state, State::Busy | State::Broken(_));
         match std::mem::replace(&mut self.state, State::Busy) {
@@ -246,7 +259,7 @@ impl<DB: Concurrent> XaConnection<DB> {
             State::Broken(reason) => return Err(self.mark_broken(&reason)),
         }
         self.has_written |= seen.writes == Writes::Yes;
-        let strict = self.only_reads().then(|| self.at.clone());
+        let strict = self.only_reads.then(|| self.at.clone());
         let backend = self.branch.as_ref().and_then(|branch| branch.backend);
         let watch = Watch::new(&self.at, self.xid(), backend);
         let steps = self.follow(watch, statement, seen, recovers);
@@ -276,6 +289,7 @@ impl<DB: Concurrent> XaConnection<DB> {
             has_written,
             at,
             branch,
+            ..
         } = self;
         let steps = watch.watch_steps(match branch {
             Some(branch) if seen.is_one_write() => {

@@ -1,5 +1,7 @@
 //! Tests the kit the way users run it on their handlers.
 
+#[cfg(feature = "coordinator")]
+mod attribute;
 mod callbacks;
 mod handlers;
 #[cfg(feature = "coordinator")]

@@ -70,6 +70,12 @@ pub(crate) trait InboxTables: OwnTables {
     async fn keep_answer(tx: &mut AtConnection<Self>, id: Uuid, answer: &[u8]) -> sqlx::Result<()>;
 
     async fn answer(tx: &mut AtConnection<Self>, id: Uuid) -> sqlx::Result<Option<Vec<u8>>>;
+
+    /// Like [`answer`](Self::answer), without a local transaction.
+    async fn peek_answer(pool: &AtPool<Self>, id: Uuid) -> sqlx::Result<Option<Vec<u8>>>;
+
+    /// Makes the transaction's commit wait until the answer can no longer be undone.
+    async fn lock_answer(tx: &mut AtConnection<Self>, id: Uuid) -> sqlx::Result<()>;
 }
 
 macro_rules! impl_inbox_tables {
@@ -110,6 +116,17 @@ macro_rules! impl_inbox_tables {
             async fn answer(tx: &mut AtConnection<Self>, id: Uuid) -> sqlx::Result<Option<Vec<u8>>> {
                 let query = concat!("SELECT answer FROM accede_answer WHERE message_id = ", $id, " LIMIT 1");
                 sqlx::query_scalar(query).bind(id.to_string()).fetch_optional(tx).await
+            }
+
+            async fn peek_answer(pool: &AtPool<Self>, id: Uuid) -> sqlx::Result<Option<Vec<u8>>> {
+                let query = concat!("SELECT answer FROM accede_answer WHERE message_id = ", $id);
+                let found = sqlx::query_scalar(query).bind(id.to_string()).fetch_optional(pool).await;
+                Ok(found.map_err(missing::<Self>("accede_answer", "looking up a key"))?)
+            }
+
+            async fn lock_answer(tx: &mut AtConnection<Self>, id: Uuid) -> sqlx::Result<()> {
+                let update = concat!("UPDATE accede_answer SET answer = answer WHERE message_id = ", $id);
+                sqlx::query(update).bind(id.to_string()).execute(tx).await.map(drop)
             }
         }
     )*};

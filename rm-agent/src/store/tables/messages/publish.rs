@@ -34,7 +34,10 @@ impl<DB: OwnTables> Publish for AtConnection<DB> {
             return self.publish_autocommit(message).await;
         }
         let sender = self.xid().map(|xid| (xid, None));
-        self.write_message(NewRow::new(&message, sender)?).await?;
+        let mut running = self.next_writes().statement(true)?;
+        let written = async { self.write_message(NewRow::new(&message, sender)?).await }.await;
+        running.end(written.as_ref().err());
+        written?;
         self.has_published = true;
         Ok(message.id)
     }

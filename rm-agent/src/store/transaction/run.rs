@@ -1,0 +1,189 @@
+//! Plans and runs the statements of a local transaction.
+
+use std::sync::Arc;
+
+use futures_util::{
+    StreamExt as _, TryStreamExt as _,
+    stream::{self, BoxStream},
+};
+use sqlx::Either;
+
+use super::{AtConnection, State, statement::Statement};
+use crate::{
+    error::{Error, is_retryable},
+    store::dialect::{Dialect, Failed, Step, Steps},
+};
+
+impl<DB: Dialect> AtConnection<DB> {
+    /// Runs one statement. If the future is dropped midway, the transaction can only be rolled
+    /// back.
+    pub(in crate::store) async fn start(
+        &mut self,
+        statement: Statement<DB>,
+    ) -> Result<Steps<'_, DB>, sqlx::Error> {
+        if self.autocommits {
+            return self.start_autocommit(statement).await;
+        }
+        self.roll_back_dropped().await?;
+        if self.branch.is_none() {
+            return self.start_non_branch(statement).await;
+        }
+        let statement = self.normalize(statement).await?;
+        if let Some(command) = DB::read_savepoint(statement.sql.as_str()) {
+            let done = self.run_savepoint(command).await?;
+            return Ok(stream::iter([Ok(Either::Left(done))]).boxed());
+        }
+        if let Some(pieces) = statement.split(DB::split) {
+            let steps = self.run_pieces(pieces).await?;
+            return Ok(stream::iter(steps.into_iter().map(Ok)).boxed());
+        }
+        self.begin_if_needed_to_plan().await?;
+        let was = self.usable()?;
+        let plan = self.plan(&statement, &was).await?;
+        if !DB::only_reads(&plan) {
+            let begun = self.writes.begin_work();
+            begun.inspect_err(|_| self.state = was.clone())?;
+        }
+        DB::note_statement(self, &statement, &plan);
+        if was == State::Idle {
+            self.begin_branch().await?;
+        }
+        if self.own_branch().basis.reads {
+            let taken = DB::take_snapshot(self).await;
+            taken.map_err(|error| self.fail_with(error))?;
+        }
+        if DB::only_reads(&plan) {
+            return Ok(self.read(statement));
+        }
+        match DB::run(self, statement, &plan).await {
+            Ok(steps) => {
+                self.state = State::Open;
+                Ok(stream::iter(steps.into_iter().map(Ok)).boxed())
+            }
+            Err(Failed { error, alone }) => {
+                DB::learn(&self.pool, &error);
+                if alone {
+                    self.state = State::Open;
+                    self.retryable = false;
+                    return Err(error);
+                }
+                Err(self.fail_with(error))
+            }
+        }
+    }
+
+    /// Runs a statement outside a branch, without analyzing it.
+    async fn start_non_branch(
+        &mut self,
+        statement: Statement<DB>,
+    ) -> Result<Steps<'_, DB>, sqlx::Error> {
+        self.write_deferred().await?;
+        self.begin_non_branch().await?;
+        let only_reads = self.only_reads();
+        let Self {
+            pool,
+            pooled,
+            retryable,
+            ..
+        } = self;
+        let steps = pooled.fetch_many(statement).map_err(move |error| {
+            *retryable = is_retryable(&error);
+            if only_reads {
+                pool.name_refusal(error, false)
+            } else {
+                error
+            }
+        });
+        Ok(steps.boxed())
+    }
+
+    /// Runs a branch's statement that neither changes nor locks any row.
+    fn read(&mut self, statement: Statement<DB>) -> Steps<'_, DB> {
+        let watch = self.watch();
+        self.state = State::Open;
+        let state = &mut self.state;
+        let steps = watch.watch_steps(self.pooled.fetch_many(statement));
+        let steps = steps.inspect_err(|error| {
+            // After an error that rolled back more than the statement, a COMMIT may silently roll
+            // back.
+            if !DB::is_statement_level_error(error) {
+                *state = State::Broken(accede_connect::explain(error));
+            }
+        });
+        steps.boxed()
+    }
+
+    /// Runs the statements of a multi-statement text. None of them runs if one is refused.
+    async fn run_pieces(
+        &mut self,
+        pieces: Vec<Statement<DB>>,
+    ) -> Result<Vec<Step<DB>>, sqlx::Error> {
+        self.begin_if_needed_to_plan().await?;
+        if matches!(self.state, State::Idle | State::Open) {
+            let statements = pieces
+                .iter()
+                .filter(|piece| DB::read_savepoint(piece.sql.as_str()).is_none());
+            for piece in statements {
+                let was = self.usable()?;
+                let plan = self.plan(piece, &was).await?;
+                self.state = was;
+                // Later statements cannot be planned yet, because their names may resolve to other
+                // tables.
+                if DB::changes_names(&plan) {
+                    break;
+                }
+            }
+        }
+        let mut steps = Vec::new();
+        for piece in pieces {
+            let started: BoxStream<'_, _> = Box::pin(self.start(piece)).await?;
+            steps.extend(started.try_collect::<Vec<Step<DB>>>().await?);
+        }
+        Ok(steps)
+    }
+
+    /// Plans a statement of a branch. If the statement is refused, restores the transaction's
+    /// previous state, `was`.
+    async fn plan(
+        &mut self,
+        statement: &Statement<DB>,
+        was: &State,
+    ) -> Result<Arc<DB::Plan>, sqlx::Error> {
+        let watch = self.watch();
+        let planning = self.plan_renewing(statement, *was == State::Idle);
+        match watch.over(planning).await {
+            Ok(plan) => Ok(plan),
+            Err(error) => match Error::from_sqlx(&error) {
+                None | Some(Error::Database { .. }) => Err(self.fail_with(error)),
+                // The statement was refused before it ran, so the transaction can continue.
+                Some(_) => {
+                    self.state = was.clone();
+                    Err(error)
+                }
+            },
+        }
+    }
+
+    /// Plans a statement. The connection may have died while in the pool, and is replaced if no
+    /// work has been done on it yet (`idle`).
+    async fn plan_renewing(
+        &mut self,
+        statement: &Statement<DB>,
+        idle: bool,
+    ) -> Result<Arc<DB::Plan>, sqlx::Error> {
+        let mut renewals = if idle {
+            self.pool.sqlx_pool().size()
+        } else {
+            0
+        };
+        loop {
+            match DB::plan(self, statement).await {
+                Err(error) if renewals > 0 && DB::is_lost(&error) => {
+                    renewals -= 1;
+                    self.pooled.renew(self.pool.sqlx_pool()).await?;
+                }
+                result => return result,
+            }
+        }
+    }
+}

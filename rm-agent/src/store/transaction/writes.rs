@@ -1,0 +1,342 @@
+//! Tells the task's context what has become of the application's writes, so that a global
+//! transaction does not commit without some of them, and `retry` knows what it may repeat.
+//!
+//! | In a branch | The report |
+//! |---|---|
+//! | A write fails or is canceled, and no rollback to a savepoint follows | a slip |
+//! | Any statement fails after a write, and the branch does not commit | a slip |
+//! | The commit fails after a write | a slip |
+//! | The first write meets a duplicate key, as in "get or create" | nothing |
+//! | A conflict | a slip unless it is retried |
+//! | The branch is rolled back, and nothing has failed | nothing |
+
+use std::sync::Arc;
+
+use accede_link::{
+    context::{
+        self, TransactionContext,
+        attempt::{self, Conflict},
+        part::{Work, Written},
+    },
+    safety::Slip,
+};
+use accede_proto::Xid;
+use futures_util::{StreamExt as _, stream};
+use parking_lot::Mutex;
+use sqlx::Database;
+
+use super::retry::{holder_in, stays_stale};
+use crate::{
+    context::Kind,
+    error::{Error, is_retryable},
+    store::dialect::Steps,
+};
+
+/// The writes of one local transaction. It ends when the last clone is dropped.
+#[derive(Clone, Debug, Default)]
+pub(in crate::store) struct Writes(Option<Arc<Mutex<State>>>);
+
+#[derive(Debug)]
+struct State {
+    /// The context of a branch.
+    context: Option<TransactionContext>,
+    /// For a local transaction that is not a branch, the global one that was open at its begin.
+    began_in: Option<Xid>,
+    /// It has one statement, which commits by itself.
+    is_single: bool,
+    /// Present from the first statement that writes or locks.
+    work: Option<Work>,
+    has_written: bool,
+    failed_write: Option<String>,
+    failed_read: Option<String>,
+}
+
+impl Drop for State {
+    fn drop(&mut self) {
+        let failure = self.failed_write.take().or(self.failed_read.take());
+        if let (Some(context), Some(failure)) = (self.context, failure) {
+            context.note_slip(Slip::FailedWrite, failure);
+        }
+    }
+}
+
+impl State {
+    fn begin_work(&mut self) -> Result<(), Error> {
+        if let (Some(context), None) = (self.context, &self.work) {
+            let work = context.begin_work("a local transaction that writes");
+            self.work = Some(work.map_err(late)?);
+        }
+        Ok(())
+    }
+
+    /// Returns whether the error is a conflict.
+    fn note_conflict(&self, error: &sqlx::Error) -> bool {
+        if let Some(context) = self.context.filter(|_| is_retryable(error)) {
+            context.note_conflict(Some(text(error)));
+        }
+        is_retryable(error)
+    }
+}
+
+/// The error for work that begins after its function or request has ended.
+pub(crate) fn late(reason: String) -> Error {
+    let (part, advice) = reason.rsplit_once("; ").unwrap_or((&reason, ""));
+    Error::Statement {
+        part: part.to_owned(),
+        advice: advice.to_owned(),
+    }
+}
+
+fn text(error: &sqlx::Error) -> String {
+    Error::from_sqlx(error).map_or_else(|| accede_connect::explain(error), ToString::to_string)
+}
+
+fn tell_attempt(error: &sqlx::Error) {
+    if is_retryable(error) {
+        let (holder, needs_read) = (holder_in(error), stays_stale(error));
+        attempt::note(|attempt| attempt.conflict = Some(Conflict { holder, needs_read }));
+    }
+}
+
+impl Writes {
+    pub(in crate::store) fn of_transaction(kind: Kind) -> Self {
+        Self::new(kind, false)
+    }
+
+    pub(in crate::store) fn of_single_statement(kind: Kind) -> Self {
+        Self::new(kind, true)
+    }
+
+    fn new(kind: Kind, is_single: bool) -> Self {
+        // A context from `begin_in` reports nowhere, so take the task's if it has the same XID.
+        let context = kind.xid().map(|xid| {
+            let own = context::joinable().filter(|own| own.xid() == xid);
+            own.unwrap_or_else(|| xid.into())
+        });
+        Self(Some(Arc::new(Mutex::new(State {
+            context,
+            began_in: context::waiting_xid(),
+            is_single,
+            work: None,
+            has_written: false,
+            failed_write: None,
+            failed_read: None,
+        }))))
+    }
+
+    fn update<R: Default>(&self, update: impl FnOnce(&mut State) -> R) -> R {
+        let state = self.0.as_ref();
+        state
+            .map(|state| update(&mut state.lock()))
+            .unwrap_or_default()
+    }
+
+    /// Precedes a statement whose plan writes or locks, whatever its text looks like.
+    ///
+    /// # Errors
+    /// If it is too late for that.
+    pub(in crate::store) fn begin_work(&self) -> Result<(), Error> {
+        self.update(|state| state.begin_work().err())
+            .map_or(Ok(()), Err)
+    }
+
+    /// Precedes a statement of the application.
+    ///
+    /// # Errors
+    /// If it is too late for a write.
+    pub(in crate::store) fn statement(self, may_write: bool) -> Result<Running, Error> {
+        if may_write {
+            self.begin_work()?;
+            self.update(|state| {
+                let other = context::joinable().filter(|now| Some(now.xid()) != state.began_in);
+                if let (None, Some(other)) = (state.context, other) {
+                    let what = "a local transaction that began before the global one wrote in it";
+                    other.note_slip(Slip::OlderLocalTransaction, what.to_owned());
+                }
+            });
+        } else {
+            attempt::note(|attempt| attempt.has_read = true);
+        }
+        Ok(Running {
+            writes: self,
+            may_write,
+            has_answer: false,
+            had_written: false,
+        })
+    }
+
+    pub(in crate::store) fn note_rollback_to_savepoint(&self) {
+        self.update(|state| (state.failed_write, state.failed_read) = (None, None));
+    }
+
+    /// Notes that the branch has committed something that the coordinator must decide.
+    pub(in crate::store) fn note_registered(&self) {
+        self.update(|state| {
+            state
+                .context
+                .inspect(|context| context.note_written(Written::Yes))
+        });
+    }
+
+    /// Precedes the commit. Pass the result to [`Running::end_commit`].
+    pub(in crate::store) fn commit(&self) -> Running {
+        let may_write = self.update(|state| state.work.is_some() || state.has_written);
+        Running {
+            writes: self.clone(),
+            may_write,
+            has_answer: false,
+            had_written: true,
+        }
+    }
+}
+
+/// A statement or a commit. Dropping it before its answer counts as a failure.
+pub(in crate::store) struct Running {
+    writes: Writes,
+    may_write: bool,
+    has_answer: bool,
+    /// Whether the local transaction had written before, once `has_answer` is set.
+    had_written: bool,
+}
+
+impl Running {
+    /// Follows a statement's output.
+    pub(in crate::store) fn follow<'c, DB: Database>(
+        mut self,
+        started: Result<Steps<'c, DB>, sqlx::Error>,
+    ) -> Result<Steps<'c, DB>, sqlx::Error> {
+        let mut steps = started.inspect_err(|error| self.end(Some(error)))?;
+        let steps = stream::poll_fn(move |context| {
+            let step = std::task::ready!(steps.poll_next_unpin(context));
+            self.end(step.as_ref().and_then(|step| step.as_ref().err()));
+            step.into()
+        });
+        Ok(steps.boxed())
+    }
+
+    /// Notes an answer. An error can still follow a statement's first rows.
+    pub(in crate::store) fn end(&mut self, error: Option<&sqlx::Error>) {
+        let is_first = !std::mem::replace(&mut self.has_answer, true);
+        error.inspect(|error| tell_attempt(error));
+        if !is_first && error.is_none() {
+            return;
+        }
+        let Some(state) = &self.writes.0 else { return };
+        let mut state = state.lock();
+        if is_first {
+            self.had_written = state.has_written;
+        }
+        let Some(error) = error else {
+            state.has_written |= self.may_write;
+            if self.may_write && state.is_single && state.context.is_none() {
+                attempt::note(|attempt| attempt.has_effect = true);
+            }
+            return;
+        };
+        let is_duplicate = error
+            .as_database_error()
+            .is_some_and(|error| error.is_unique_violation());
+        if state.note_conflict(error) {
+            // What follows in this local transaction fails only because of the conflict.
+            (state.has_written, state.work) = (false, None);
+        } else if matches!(Error::from_sqlx(error), Some(Error::Broken { .. })) && !self.had_written
+        {
+            // The failure that broke it has had its own report.
+        } else if self.may_write && (self.had_written || !is_duplicate) {
+            state
+                .failed_write
+                .get_or_insert_with(|| format!("a write failed ({})", text(error)));
+        } else if self.had_written {
+            let failure = || format!("a local transaction failed after a write ({})", text(error));
+            state.failed_read.get_or_insert_with(failure);
+        } else if self.may_write {
+            state.work = None;
+        }
+    }
+
+    pub(in crate::store) fn end_commit(mut self, error: Option<&sqlx::Error>) {
+        self.has_answer = true;
+        error.inspect(|error| tell_attempt(error));
+        let may_write = self.may_write;
+        self.writes.update(|state| match error {
+            Some(error) if state.note_conflict(error) || !may_write => {}
+            Some(error) => {
+                let failure = || format!("a local commit failed ({})", text(error));
+                state.failed_write.get_or_insert_with(failure);
+            }
+            None => {
+                state.failed_read = None;
+                match state.context {
+                    Some(context) if may_write => context.note_conflict(None),
+                    Some(_) => {}
+                    None => attempt::note(|attempt| attempt.has_effect |= may_write),
+                }
+            }
+        });
+    }
+}
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        if self.may_write && !self.has_answer {
+            let canceled = || "a write was canceled".to_owned();
+            self.writes.update(|state| {
+                state.failed_write.get_or_insert_with(canceled);
+            });
+        }
+    }
+}
+
+/// Judges by keywords whether a statement is meant to write. A function's writes do not count.
+pub(in crate::store) fn may_write(sql: &str) -> bool {
+    const WRITES: [&str; 9] = [
+        "INSERT", "UPDATE", "DELETE", "MERGE", "REPLACE", "TRUNCATE", "CALL", "DO", "COPY",
+    ];
+    let is_one_of = |word: &str, words: &[&str]| words.iter().any(|w| w.eq_ignore_ascii_case(word));
+    let sql = without_leading_comments(sql);
+    let mut words = sql.split(|letter: char| !letter.is_alphanumeric() && letter != '_');
+    let first = words.next().unwrap_or_default();
+    if !first.eq_ignore_ascii_case("WITH") {
+        return is_one_of(first, &WRITES);
+    }
+    let (mut previous, mut words) = (first, words.filter(|word| !word.is_empty()));
+    words.any(|word| {
+        let locks = is_one_of(std::mem::replace(&mut previous, word), &["FOR", "KEY"]);
+        !locks && is_one_of(word, &WRITES[..4])
+    })
+}
+
+fn without_leading_comments(mut sql: &str) -> &str {
+    loop {
+        sql = sql.trim_start();
+        let end = match sql.as_bytes() {
+            [b'-', b'-', ..] | [b'#', ..] => "\n",
+            [b'/', b'*', ..] => "*/",
+            _ => return sql,
+        };
+        sql = sql.split_once(end).map_or("", |(_, rest)| rest);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::may_write;
+
+    #[test]
+    fn writes_are_recognized_by_their_keywords() {
+        for (sql, expected) in [
+            ("\n  update t SET a = 1", true),
+            ("-- why\n/* who */INSERT INTO t VALUES (1)", true),
+            ("WITH gone AS (DELETE FROM t RETURNING *) SELECT 1", true),
+            (
+                "WITH a AS (SELECT updated FROM t FOR NO KEY UPDATE) TABLE a",
+                false,
+            ),
+            ("SELECT * FROM t FOR UPDATE", false),
+            ("ROLLBACK TO a", false),
+            ("/* DELETE", false),
+        ] {
+            assert_eq!(may_write(sql), expected, "{sql}");
+        }
+    }
+}
