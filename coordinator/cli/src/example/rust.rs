@@ -34,18 +34,37 @@ pub(super) fn project(
     database: ExampleDatabase,
     folder: &Path,
 ) -> Result<Project, Failure> {
+    let commit = commit_in(env!("ACCEDE_VERSION"));
     let mut files = vec![
-        ("Cargo.toml", manifest(source)?),
+        ("Cargo.toml", manifest(source, commit)?),
         (".gitignore", "/target\n*.db\n*.db-*\n".to_owned()),
     ];
     files.extend(SERVICES.map(|(name, code)| (name, for_database(code, database))));
     let next_steps = format!(
         "Run each in its own terminal:\n  \
          cd {0} && cargo run --bin wallet\n  \
-         cd {0} && cargo run --bin booking",
-        shell_word(&folder.to_string_lossy())
+         cd {0} && cargo run --bin booking{1}",
+        shell_word(&folder.to_string_lossy()),
+        advice_on_pinning(source, commit)
     );
     Ok(Project { files, next_steps })
+}
+
+/// Returns the commit in a version such as `0.2.0 (c7f6c48f, 2026-12-01)`. A build without Git's
+/// history has none.
+fn commit_in(version: &str) -> Option<&str> {
+    let (_, details) = version.split_once('(')?;
+    details.split_once(',').map(|(commit, _)| commit)
+}
+
+fn advice_on_pinning(source: &Source<'_>, commit: Option<&str>) -> &'static str {
+    match (source, commit) {
+        (Source::Url(_), None) => {
+            "\nThis binary does not know its commit, so Cargo takes the repository's newest. To pin \
+             one, add rev = \"COMMIT\" to both of Accede's dependencies in Cargo.toml."
+        }
+        _ => "",
+    }
 }
 
 fn for_database(code: &str, database: ExampleDatabase) -> String {
@@ -59,12 +78,14 @@ fn for_database(code: &str, database: ExampleDatabase) -> String {
     }
 }
 
-fn manifest(source: &Source<'_>) -> Result<String, Failure> {
+/// Pins Git dependencies to `commit`, so that the libraries match the binary and the services' code.
+fn manifest(source: &Source<'_>, commit: Option<&str>) -> Result<String, Failure> {
+    let rev = commit.map_or_else(String::new, |commit| format!(", rev = \"{commit}\""));
     let place = |library: &str| match source {
         Source::Clone(clone) => clone
             .path_of(library)
             .map(|path| format!("path = \"{}\"", escaped(&path))),
-        Source::Url(url) => Ok(format!("git = \"{}\"", escaped(url))),
+        Source::Url(url) => Ok(format!("git = \"{}\"{rev}", escaped(url))),
     };
     Ok(format!(
         r#"[package]
@@ -96,6 +117,25 @@ tracing-subscriber = "0.3"
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    const REPOSITORY: Source<'static> = Source::Url("https://example.org/accede.git");
+
+    #[test]
+    fn git_dependencies_are_pinned_to_the_commit_of_the_binary() {
+        let commit = commit_in("0.2.0 (c7f6c48f, 2026-12-01)");
+        let text = manifest(&REPOSITORY, commit).expect("a manifest");
+        let pinned = r#"accede.git", rev = "c7f6c48f""#;
+        assert_eq!(text.matches(pinned).count(), 2, "{text}");
+        assert_eq!(advice_on_pinning(&REPOSITORY, commit), "");
+    }
+
+    #[test]
+    fn binary_without_a_commit_pins_nothing_and_says_so() {
+        let commit = commit_in("0.2.0");
+        let text = manifest(&REPOSITORY, commit).expect("a manifest");
+        assert!(!text.contains("rev ="), "{text}");
+        assert!(advice_on_pinning(&REPOSITORY, commit).contains("add rev ="));
+    }
 
     #[test]
     fn postgres_example_does_not_mention_sqlite() {

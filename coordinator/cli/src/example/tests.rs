@@ -31,7 +31,7 @@ fn repository_url_appears_in_each_generated_project() {
     for (language, expected) in [
         (
             Language::Rust,
-            format!("accede-rm-agent = {{ git = \"{URL}\" }}"),
+            format!("accede-rm-agent = {{ git = \"{URL}\""),
         ),
         (
             Language::Python,

@@ -119,6 +119,7 @@ impl Reader {
                 if let [_, "example", _, project, ..] = *command.split(' ').collect::<Vec<_>>() {
                     let project = self.shell.folder(SOON).await?.join(project);
                     self.ports.translate_sources(&project)?;
+                    repository::repin(&project)?;
                 }
                 Ok(())
             }

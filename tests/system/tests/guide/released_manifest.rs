@@ -39,6 +39,7 @@ fn program_in(home: &Path) -> Result<PathBuf> {
     let example = ["example", "rust", "app", "--from", &repository::URL];
     run(Command::new(binary()).args(example), home)?;
     let app = home.join("app");
+    repository::repin(&app)?;
     let manifest = fs::read_to_string(app.join("Cargo.toml"))?
         .replace("{ git =", r#"{ version = "0.2.0", git ="#)
         .replace("[dependencies]", "[dependencies]\nsqlx = \"=0.9.0\"");

@@ -35,6 +35,28 @@ pub(crate) fn target() -> PathBuf {
     Path::new(KEPT).join("build")
 }
 
+/// Pins a starter project in Rust to the commit at [`URL`]. `accede example` pins the commit of its
+/// own build, which that repository does not have.
+pub(crate) fn repin(starter: &Path) -> anyhow::Result<()> {
+    let file = starter.join("Cargo.toml");
+    if !file.exists() {
+        return Ok(());
+    }
+    let manifest = fs::read_to_string(&file)?;
+    let (_, rest) = manifest
+        .split_once("rev = \"")
+        .context("the starter pins no commit")?;
+    let (pinned, _) = rest.split_once('"').context("the commit has no end")?;
+    let head = Command::new("git")
+        .args(["ls-remote", URL.as_str(), "HEAD"])
+        .output()?;
+    let head = String::from_utf8(head.stdout)?;
+    let (commit, _) = head
+        .split_once('\t')
+        .context("the repository has no commit")?;
+    Ok(fs::write(&file, manifest.replace(pinned, commit))?)
+}
+
 /// Creates a repository with one commit of the working tree. The same tree yields the same commit,
 /// so that Cargo can reuse earlier builds.
 fn make(project: &Path, at: &Path) -> anyhow::Result<()> {
