@@ -90,7 +90,7 @@ async fn main() -> anyhow::Result<()> {
     let agent = RmAgent::builder("booking")
         .coordinator(COORDINATOR)
         .sqlite("booking", &database)
-        .require_transaction()
+        .safety(1)
         .start()
         .await?;
     let app = App {

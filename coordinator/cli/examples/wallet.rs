@@ -64,7 +64,7 @@ async fn main() -> anyhow::Result<()> {
     let agent = RmAgent::builder("wallet")
         .coordinator(COORDINATOR)
         .sqlite("wallet", &database)
-        .require_transaction()
+        .safety(1)
         .start()
         .await?;
     let pool = agent.sqlite_pool("wallet")?;

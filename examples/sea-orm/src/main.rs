@@ -8,7 +8,7 @@ mod tests;
 
 use accede_actix_web::IncomingXid;
 use accede_rm_agent::{RmAgent, message::Message, schema};
-use accede_sea_orm::AtDatabase;
+use accede_sea_orm::{AtDatabase, retry};
 use actix_web::{
     App, HttpServer,
     error::{ErrorConflict, ErrorInternalServerError, ErrorNotFound},
@@ -28,7 +28,7 @@ fn main() -> anyhow::Result<()> {
         let agent = RmAgent::builder("stock")
             .coordinator("http://127.0.0.1:7700")
             .postgres("stock", &url)
-            .require_transaction()
+            .safety(1)
             .start()
             .await?;
         let db = AtDatabase::from(agent.postgres_pool("stock")?);
@@ -71,7 +71,8 @@ async fn count(db: Data<AtDatabase>, name: Path<String>) -> actix_web::Result<St
 }
 
 async fn take(db: Data<AtDatabase>, name: Path<String>) -> actix_web::Result<String> {
-    let left = take_one(&db, &name)
+    // Another order's rollback can restore the product while this one waits for it.
+    let left = retry(|| take_one(&db, &name))
         .await
         .map_err(ErrorInternalServerError)?;
     Ok(left.ok_or_else(|| ErrorConflict("sold out"))?.to_string())

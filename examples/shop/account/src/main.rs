@@ -90,7 +90,9 @@ impl Account for AccountService {
 async fn main() -> anyhow::Result<()> {
     start_logging();
     let options = Options::parse();
-    let agent = RmAgent::builder("account").coordinator(options.coordinator);
+    let agent = RmAgent::builder("account")
+        .coordinator(options.coordinator)
+        .safety(1);
     let (agent, store) = store::open(agent, &options.database_url, options.mode).await?;
     let account = AccountServer::new(AccountService { store });
     let routes = Routes::default().add_service(IncomingXid::strict(account));

@@ -39,10 +39,9 @@ pub enum Branches {
 }
 
 impl Home<'_> {
-    /// Adds the database to the agent, and requires a global transaction for every write.
+    /// Adds the database to the agent.
     pub fn with(&self, agent: RmAgentBuilder) -> RmAgentBuilder {
         let Self { resource, url, .. } = *self;
-        let agent = agent.require_transaction();
         match (self.kind, self.xa) {
             (DatabaseKind::Postgres, false) => agent.postgres(resource, url),
             (DatabaseKind::Postgres, true) => {

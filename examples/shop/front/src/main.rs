@@ -11,8 +11,9 @@ mod saga;
 use std::{net::SocketAddr, time::Duration};
 
 use accede_tm_client::{
-    SagaError, SessionStatus, TransactionClient, current_xid, global_transaction,
-    propagate::{IncomingXid, OutgoingXid},
+    SagaError, SessionStatus, TransactionClient, TransactionClientBuilder, current_xid,
+    global_transaction,
+    propagate::{IncomingXid, StrictGrpcXid},
 };
 use clap::Parser;
 use shop_api::{
@@ -89,20 +90,20 @@ impl From<ShopError> for Status {
     }
 }
 
-/// The front's clients for the services: plain tonic clients that propagate the transaction.
+/// The front's clients for the services: tonic clients that propagate the transaction, and roll it
+/// back if a call fails.
 struct Shop {
     transactions: TransactionClient,
-    stock: StockClient<OutgoingXid<Channel>>,
-    account: AccountClient<OutgoingXid<Channel>>,
-    orders: OrdersClient<OutgoingXid<Channel>>,
+    stock: StockClient<StrictGrpcXid<Channel>>,
+    account: AccountClient<StrictGrpcXid<Channel>>,
+    orders: OrdersClient<StrictGrpcXid<Channel>>,
     mode: ShopMode,
     allow_observers: bool,
 }
 
 impl Shop {
-    fn new(options: Options) -> anyhow::Result<Self> {
-        let channel = |endpoint: Endpoint| OutgoingXid::new(endpoint.connect_lazy());
-        let mut transactions = TransactionClient::builder(options.coordinator).name("front");
+    fn new(options: Options, mut transactions: TransactionClientBuilder) -> anyhow::Result<Self> {
+        let channel = |endpoint: Endpoint| StrictGrpcXid::new(endpoint.connect_lazy());
         if options.behind_gateway {
             transactions = transactions.endpoint("front", format!("http://{}", options.listen));
         }
@@ -228,7 +229,10 @@ async fn main() -> anyhow::Result<()> {
     start_logging();
     let options = Options::parse();
     let (listen, behind_gateway) = (options.listen, options.behind_gateway);
-    let shop = Shop::new(options)?;
+    let client = TransactionClient::builder(options.coordinator.clone())
+        .name("front")
+        .safety(1);
+    let shop = Shop::new(options, client)?;
     let transactions = shop.transactions.clone();
 
     let (reporter, health) = tonic_health::server::health_reporter();

@@ -44,6 +44,7 @@ async fn main() -> Result<()> {
     let options = Options::parse();
     let client = TransactionClient::builder(options.coordinator)
         .name("gateway")
+        .safety(1)
         .build()?;
     let metrics = PrometheusBuilder::new().install_recorder()?;
     let text = fs::read_to_string(&options.routes)

@@ -118,7 +118,9 @@ impl Orders for OrderService {
 async fn main() -> anyhow::Result<()> {
     start_logging();
     let options = Options::parse();
-    let agent = RmAgent::builder("order").coordinator(options.coordinator);
+    let agent = RmAgent::builder("order")
+        .coordinator(options.coordinator)
+        .safety(1);
     let (agent, store) = store::open(agent, &options.database_url, options.mode).await?;
     let orders = OrdersServer::new(OrderService { store });
     let routes = Routes::default().add_service(IncomingXid::strict(orders));

@@ -95,7 +95,9 @@ impl Stock for StockService {
 async fn main() -> anyhow::Result<()> {
     start_logging();
     let options = Options::parse();
-    let agent = RmAgent::builder("stock").coordinator(options.coordinator);
+    let agent = RmAgent::builder("stock")
+        .coordinator(options.coordinator)
+        .safety(1);
     let (agent, store) = store::open(agent, &options.database_url, options.mode).await?;
     let stock = StockServer::new(StockService { store });
     let routes = Routes::default().add_service(IncomingXid::strict(stock));
