@@ -55,6 +55,7 @@ Examples:
   ./dev bench orders --way plain,at --place loopback,cloud
   ./dev bench orders --way held,at-proxy --workload order,five-commits --rates 10 --seconds 3 --rounds 5
   ./dev bench orders --way at --rows hot --declined 10
+  ACCEDE_SAFETY=1 ./dev bench orders --way at --rows hot
   ./dev bench orders --workload order,new-order --rows uniform,hot --warm-up 180 --json > orders.json
   ./dev bench chart orders.json > orders.svg";
 

@@ -77,8 +77,13 @@ impl Shop {
             vec![start("the shop in Java", front, argv).await?]
         } else {
             let program = std::env::current_exe()?.display().to_string();
+            // `Running` removes Accede's variables, but the cost of the level is worth measuring.
+            let level = std::env::var("ACCEDE_SAFETY").unwrap_or_default();
+            let level = format!("ACCEDE_SAFETY={level}");
             let in_rust = |name: &'static str, port: u16, reaches: &str| {
                 let argv = [
+                    "env",
+                    &level,
                     &program,
                     "shop",
                     &way.to_string(),
