@@ -222,11 +222,11 @@ pub const PHASE_TWO_LOCK_TIMEOUT: Duration = Duration::from_secs(2);
 /// PostgreSQL's `deadlock_timeout`, and MariaDB rounds it down to no wait at all.
 pub(crate) const UNDO_BRIEF_WAIT: Duration = Duration::from_millis(20);
 
-/// How many attempts of an undo wait that briefly. Each later one waits five times as long.
+/// How many attempts of an undo wait that briefly. After them, every second one doubles the wait.
 pub(crate) const UNDO_BRIEF_ATTEMPTS: u32 = 8;
 
 /// How many times an undo tries to lock its rows before the coordinator has to repeat the order.
-pub(crate) const UNDO_LOCK_ATTEMPTS: u32 = 11;
+pub(crate) const UNDO_LOCK_ATTEMPTS: u32 = 22;
 
 /// Into how many groups an undo divides the rows of a failed statement, to find the busy one.
 pub(crate) const UNDO_SUSPECT_GROUPS: usize = 8;

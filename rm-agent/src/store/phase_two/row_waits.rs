@@ -10,8 +10,9 @@
 //! The error does not say which row was busy. So if a statement had several, the undo waits for the
 //! first, and locks the others in smaller groups.
 //!
-//! Separate queues for two rows could keep all that from ever succeeding. The last attempts
-//! therefore wait for every row that was busy, in the order in which the branch wrote them.
+//! Separate queues for two rows could keep all that from ever succeeding. The later attempts
+//! therefore wait briefly for every row that was busy, at first in the order in which the branch wrote
+//! them. A row whose wait times out moves to the front, so they soon follow the application's order.
 
 use std::{
     collections::BTreeSet,
@@ -56,7 +57,9 @@ pub(in crate::store) struct RowWaits {
     attempt: u32,
     attempt_began: Instant,
     /// The rows that this attempt waits for, before it locks the others.
-    awaited: BTreeSet<u32>,
+    awaited: Vec<u32>,
+    /// The awaited row whose wait has failed in this attempt.
+    missed: Option<u32>,
     /// The other rows of the statement that failed in the attempt before.
     suspects: Vec<u32>,
     /// The rows of the statement that has failed in this attempt.
@@ -70,7 +73,8 @@ impl RowWaits {
         Self {
             attempt: 1,
             attempt_began: clock::now(),
-            awaited: BTreeSet::new(),
+            awaited: Vec::new(),
+            missed: None,
             suspects: Vec::new(),
             busy: BTreeSet::new(),
             has_waited_in_vain: false,
@@ -108,7 +112,7 @@ impl RowWaits {
     /// The lock timeout once the undo holds a row. It also limits the waits for locks that the
     /// database takes by itself, such as on the parent row of a foreign key.
     pub(in crate::store) fn timeout_while_holding(&self) -> Duration {
-        let growth = 5_u32.pow(self.attempt.saturating_sub(UNDO_BRIEF_ATTEMPTS));
+        let growth = 2_u32.pow(self.attempt.saturating_sub(UNDO_BRIEF_ATTEMPTS) / 2);
         PHASE_TWO_LOCK_TIMEOUT.min(UNDO_BRIEF_WAIT * growth)
     }
 
@@ -122,7 +126,10 @@ impl RowWaits {
         let began = clock::now();
         statement.await.inspect_err(|_| match on_locked {
             OnLocked::Fail => self.busy = rows.iter().map(|row| row.order).collect(),
-            _ => self.has_waited_in_vain = clock::now() >= began + PHASE_TWO_LOCK_TIMEOUT,
+            _ => {
+                self.has_waited_in_vain = clock::now() >= began + PHASE_TWO_LOCK_TIMEOUT;
+                self.missed = rows.first().map(|row| row.order);
+            }
         })
     }
 
@@ -133,12 +140,22 @@ impl RowWaits {
         }
         self.attempt += 1;
         let was_long = clock::now() >= self.attempt_began + PHASE_TWO_LOCK_TIMEOUT / 2;
-        match self.busy.pop_first() {
-            Some(row) if self.attempt <= UNDO_BRIEF_ATTEMPTS => self.awaited = [row].into(),
-            Some(row) => _ = self.awaited.insert(row),
+        let position_of = |missed| self.awaited.iter().position(|row| *row == missed);
+        match (
+            self.busy.pop_first(),
+            self.missed.take().and_then(position_of),
+        ) {
+            (Some(row), _) if self.attempt <= UNDO_BRIEF_ATTEMPTS => self.awaited = [row].into(),
+            (Some(row), _) => {
+                let later = self.awaited.iter().position(|awaited| *awaited > row);
+                self.awaited
+                    .insert(later.unwrap_or(self.awaited.len()), row);
+            }
+            // Its holder may be waiting for one of the rows before it.
+            (None, Some(missed @ 1..)) => self.awaited[..=missed].rotate_right(1),
             // The lock is one that the database takes by itself, and each attempt to get it is costly.
-            None if was_long => self.attempt = UNDO_LOCK_ATTEMPTS,
-            None => sleep(UNDO_BRIEF_WAIT).await,
+            (None, _) if was_long => self.attempt = UNDO_LOCK_ATTEMPTS,
+            (None, _) => sleep(UNDO_BRIEF_WAIT).await,
         }
         self.suspects = std::mem::take(&mut self.busy).into_iter().collect();
         self.attempt_began = clock::now();
@@ -171,16 +188,21 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn undo_waits_for_several_rows_only_in_its_last_attempts() {
+    async fn undo_waits_for_several_rows_only_in_its_later_attempts_and_learns_their_order() {
         let mut waits = RowWaits::new();
         for attempt in 2..=UNDO_BRIEF_ATTEMPTS {
             assert!(fail_on(&mut waits, attempt % 2).await);
-            assert_eq!(waits.awaited, [attempt % 2].into());
+            assert_eq!(waits.awaited, [attempt % 2]);
             assert_eq!(waits.timeout_while_holding(), UNDO_BRIEF_WAIT);
         }
-        for attempt in UNDO_BRIEF_ATTEMPTS + 1..=UNDO_LOCK_ATTEMPTS {
-            assert!(fail_on(&mut waits, attempt % 2).await);
-            assert_eq!(waits.awaited, [0, 1].into());
+        assert!(fail_on(&mut waits, 1).await);
+        assert_eq!(waits.awaited, [0, 1]);
+        assert_eq!(waits.timeout_while_holding(), UNDO_BRIEF_WAIT);
+        for _ in UNDO_BRIEF_ATTEMPTS + 2..=UNDO_LOCK_ATTEMPTS {
+            let second = waits.awaited[1];
+            waits.missed = Some(second);
+            assert!(waits.try_again(&PhaseTwoError::locked()).await);
+            assert_eq!(waits.awaited, [second, 1 - second]);
         }
         assert_eq!(waits.timeout_while_holding(), PHASE_TWO_LOCK_TIMEOUT);
         assert_eq!(waits.on_locked(), OnLocked::Wait);
