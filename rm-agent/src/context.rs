@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use accede_link::context::TransactionContext;
 
-use crate::global_lock;
+use crate::{global_lock, safety};
 
 /// How a local transaction relates to global transactions, as determined when it begins.
 #[derive(Clone, Copy, Debug)]
@@ -33,10 +33,12 @@ impl Kind {
         }
     }
 
-    /// Like `of_task`, for a pool that may require a global transaction for writes.
+    /// Like `of_task`, for a pool that may have been told to require a global transaction for writes.
     pub(crate) fn of_task_in(requires_transaction: bool) -> Self {
         match Self::of_task() {
             Self::Plain if requires_transaction => Self::ReadOnly,
+            Self::Plain if accede_link::context::is_local_by_level() => Self::Checked(None),
+            Self::Plain if safety::is_on() => Self::ReadOnly,
             other => other,
         }
     }

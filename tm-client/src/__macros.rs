@@ -15,8 +15,10 @@ use serde::{Serialize, de::DeserializeOwned};
 
 pub use crate::run::Run;
 use crate::{
-    Error, HoldsTransactionError, Options, Propagation, TransactionClient, keys::Key,
-    limits::MAX_REASON_BYTES, propagation::of_type,
+    Error, HoldsTransactionError, Options, Propagation, TransactionClient,
+    keys::{Json, Key},
+    limits::MAX_REASON_BYTES,
+    propagation::of_type,
 };
 
 /// The error type of an annotated function. The compiler infers `Marker`.
@@ -113,7 +115,7 @@ impl<T, E> Run<T, E> {
     /// Applies the attribute's `retries`.
     #[must_use]
     pub fn retries(mut self, retries: u32) -> Self {
-        self.retries = retries;
+        self.call.retries = retries;
         self
     }
 
@@ -129,7 +131,8 @@ impl<T, E> Run<T, E> {
     where
         T: Serialize + DeserializeOwned,
     {
-        self.key = Key::new(name, key, request, answers);
+        self.call.key = Key::new(name, key, request, answers);
+        self.json = matches!(self.call.key, Ok(Some(_))).then(|| Json::new(name));
         self
     }
 }

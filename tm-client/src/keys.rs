@@ -17,19 +17,17 @@ use uuid::Uuid;
 
 use crate::{Error, GlobalTransaction, limits::MAX_RESULT_BYTES};
 
-/// The key of one call of a function whose result is a `T`.
-pub(crate) struct Key<T> {
+/// The key of one call of a function.
+pub(crate) struct Key {
     /// The transaction's name.
     name: &'static str,
     id: Uuid,
     /// A digest of the request, which tells a retry from another request.
     content: u64,
     answers: Arc<dyn Answers>,
-    encode: fn(&T) -> serde_json::Result<Vec<u8>>,
-    decode: fn(&[u8]) -> serde_json::Result<T>,
 }
 
-impl<T> std::fmt::Debug for Key<T> {
+impl std::fmt::Debug for Key {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_tuple("Key").field(&self.id).finish()
     }
@@ -42,7 +40,7 @@ struct Stored {
     result: Box<serde_json::value::RawValue>,
 }
 
-impl<T: Serialize + DeserializeOwned> Key<T> {
+impl Key {
     /// Returns `None` if `key` is `None`.
     pub(crate) fn new(
         name: &'static str,
@@ -69,28 +67,21 @@ impl<T: Serialize + DeserializeOwned> Key<T> {
             id: Uuid::from_bytes(digest(&format!("accede-key\0{name}\0{key}"))),
             content: u64::from_be_bytes(digest(&request.to_string())),
             answers,
-            encode: serde_json::to_vec,
-            decode: |json| serde_json::from_slice(json),
         }))
     }
-}
 
-/// The first bytes of a text's SHA-256.
-fn digest<const BYTES: usize>(text: &str) -> [u8; BYTES] {
-    let digest = Sha256::digest(text);
-    std::array::from_fn(|position| digest[position])
-}
-
-impl<T> Key<T> {
     /// Returns the result of an earlier request with this key. `own` is the transaction, unless the
     /// function has joined its caller's.
-    pub(crate) async fn find(&self, own: Option<&GlobalTransaction>) -> Result<Option<T>, Error> {
+    pub(crate) async fn find(
+        &self,
+        own: Option<&GlobalTransaction>,
+    ) -> Result<Option<Vec<u8>>, Error> {
         let name = self.name;
         if let Some(transaction) = own {
             let claim = transaction.claim(self.id.to_string(), self.content).await?;
             match claim.state() {
                 State::Fresh => {}
-                State::Done => return self.read(&claim.result).map(Some),
+                State::Done => return Ok(Some(claim.result.into())),
                 State::OtherContent => return Err(Error::KeyReused { name }),
                 State::Running | State::Unspecified => return Err(Error::InProgress { name }),
             }
@@ -104,32 +95,10 @@ impl<T> Key<T> {
         if stored.content != self.content.to_string() {
             return Err(Error::KeyReused { name });
         }
-        self.read(stored.result.get().as_bytes()).map(Some)
+        Ok(Some(stored.result.get().into()))
     }
 
-    fn read(&self, result: &[u8]) -> Result<T, Error> {
-        (self.decode)(result).map_err(|error| {
-            self.unusable(format!(
-                "it has committed before, but its result does not fit the function's type \
-                 ({error}); keep that type compatible for a week"
-            ))
-        })
-    }
-
-    /// Fails unless a duplicate could get the result.
-    pub(crate) fn write(&self, result: &T) -> Result<Vec<u8>, Error> {
-        let json = (self.encode)(result).and_then(|json| (self.decode)(&json).map(|_| json));
-        match json {
-            Ok(json) if json.len() <= MAX_RESULT_BYTES => Ok(json),
-            Ok(json) => Err(self.unusable(format!(
-                "its result has {} bytes, but at most {MAX_RESULT_BYTES} can be stored; return less",
-                json.len()
-            ))),
-            Err(error) => Err(self.unusable(format!("its result does not survive JSON: {error}"))),
-        }
-    }
-
-    /// Stores a result from [`write`](Self::write) in a branch of the task's transaction.
+    /// Stores a result from [`Json::write`] in a branch of the task's transaction.
     pub(crate) async fn store(&self, result: &[u8]) -> Result<(), Error> {
         // The branch's commit would otherwise pass for the retry of an ignored conflict.
         context::current().inspect(context::TransactionContext::settle_conflict);
@@ -145,6 +114,59 @@ impl<T> Key<T> {
     fn unusable(&self, reason: String) -> Error {
         let name = self.name;
         Error::KeyFailed { name, reason }
+    }
+}
+
+/// The first bytes of a text's SHA-256.
+fn digest<const BYTES: usize>(text: &str) -> [u8; BYTES] {
+    let digest = Sha256::digest(text);
+    std::array::from_fn(|position| digest[position])
+}
+
+/// Converts the result of a function that has a key.
+#[derive(Debug)]
+pub(crate) struct Json<T> {
+    /// The transaction's name.
+    name: &'static str,
+    encode: fn(&T) -> serde_json::Result<Vec<u8>>,
+    decode: fn(&[u8]) -> serde_json::Result<T>,
+}
+
+impl<T> Json<T> {
+    pub(crate) fn new(name: &'static str) -> Self
+    where
+        T: Serialize + DeserializeOwned,
+    {
+        Self {
+            name,
+            encode: serde_json::to_vec,
+            decode: |json| serde_json::from_slice(json),
+        }
+    }
+
+    pub(crate) fn read(&self, result: &[u8]) -> Result<T, Error> {
+        (self.decode)(result).map_err(|error| Error::KeyFailed {
+            name: self.name,
+            reason: format!(
+                "it has committed before, but its result does not fit the function's type \
+                 ({error}); keep that type compatible for a week"
+            ),
+        })
+    }
+
+    /// Fails unless a duplicate could get the result.
+    pub(crate) fn write(&self, result: &T) -> Result<Vec<u8>, Error> {
+        let json = (self.encode)(result).and_then(|json| (self.decode)(&json).map(|_| json));
+        let reason = match json {
+            Ok(json) if json.len() <= MAX_RESULT_BYTES => return Ok(json),
+            Ok(json) => format!(
+                "its result has {} bytes, but at most {MAX_RESULT_BYTES} can be stored; return less",
+                json.len()
+            ),
+            Err(error) => format!("its result does not survive JSON: {error}"),
+        };
+        let name = self.name;
+        Err(Error::KeyFailed { name, reason })
     }
 }
 

@@ -19,7 +19,7 @@ use crate::{HoldsTransactionError, Options, TransactionClient, run::Run};
 /// returns `Err` does not roll anything back; its caller decides. If the caller propagates the
 /// error, as `?` does, the function that began the transaction returns it and everything rolls
 /// back. If the caller handles the error and continues, the transaction rolls back at
-/// [safety level](crate::safety) 1. Without the level it may commit, including any branches that the
+/// [safety level](crate::safety) 1, unless the function has only read. Without the level it may commit, including any branches that the
 /// failed function had already committed locally. Use `RequiresNew` for work that must roll back on
 /// its own.
 ///
@@ -124,7 +124,7 @@ impl TransactionClient {
     where
         E: HoldsTransactionError,
     {
-        Run::new(self, options, propagation, E::from_transaction).once(verdict, Box::pin(work))
+        Run::new(self, options, propagation, E::from_transaction).once(verdict, work)
     }
 }
 

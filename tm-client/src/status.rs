@@ -3,7 +3,7 @@
 use http::StatusCode;
 use tonic::{Code, Status};
 
-use crate::{CommitError, Error, RollBackError};
+use crate::{__macros::FunctionError, CommitError, Error, RollBackError};
 
 /// Lets a gRPC handler run as a transaction. A rollback maps to `ABORTED`, an unknown outcome to
 /// `UNKNOWN`, and a transient error that changed nothing to `UNAVAILABLE`.
@@ -13,18 +13,26 @@ impl From<Error> for Status {
     }
 }
 
-/// Lets an HTTP handler run as a transaction. A rollback and a transient error map to 503, and an
-/// unknown outcome to 504. A key that is invalid, reused or in progress maps to 400, 422 or 425.
-impl From<Error> for (StatusCode, String) {
-    fn from(error: Error) -> Self {
-        (codes(&error).0, error.to_string())
+impl Error {
+    /// Returns the HTTP status for this error: 503 after a rollback or a transient error, and 504 for
+    /// an unknown outcome. A key that is invalid, reused or in progress gives 400, 422 or 425.
+    #[must_use]
+    pub fn http_status(&self) -> StatusCode {
+        codes(self).0
     }
 }
 
-/// Like the conversion into a status with a text.
-impl From<Error> for StatusCode {
-    fn from(error: Error) -> Self {
-        codes(&error).0
+// These are not `From`, because a second conversion into these types would break the type inference
+// of unrelated code.
+impl FunctionError<StatusCode> for (StatusCode, String) {
+    fn hold(error: Error) -> Self {
+        (error.http_status(), error.to_string())
+    }
+}
+
+impl FunctionError<StatusCode> for StatusCode {
+    fn hold(error: Error) -> Self {
+        error.http_status()
     }
 }
 

@@ -205,6 +205,7 @@ impl GlobalTransaction {
     }
 
     async fn await_undo(&mut self, back: &mut RolledBack) {
+        self.rolled_back = Some(back.clone());
         let (inner, (mut pause, longest)) = (&self.client.inner, limits::UNDO_PAUSES);
         let poll = async {
             while self.awaits_undo && back.phase_two == PhaseTwo::Running {

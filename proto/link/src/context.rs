@@ -21,7 +21,7 @@ use tokio::{
 };
 use tracing::{Instrument as _, Span, instrument::Instrumented};
 
-use crate::clock;
+use crate::{clock, safety};
 
 pub use doom::{DoomWatch, doom};
 pub(crate) use doom::{doom_transaction, is_open_here};
@@ -55,9 +55,18 @@ enum Role {
     Outside {
         /// Whether the context's XID is that of a transaction which waits for the task.
         is_awaited: bool,
-        /// Whether it runs inside [`local`].
-        is_local: bool,
+        local: Local,
     },
+}
+
+/// Whether code outside any transaction may write as ordinary work.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Local {
+    No,
+    /// The safety level allows it, unless a pool was told to require a transaction. So the level
+    /// never lifts a refusal.
+    Implied,
+    Chosen,
 }
 
 impl TransactionContext {
@@ -73,19 +82,16 @@ impl TransactionContext {
     }
 
     /// Creates the context for code outside any transaction, for which `waiting` may wait.
-    pub(crate) fn outside(waiting: Option<Xid>, is_local: bool) -> Self {
+    pub(crate) fn outside(waiting: Option<Xid>, local: Local) -> Self {
         let is_awaited = waiting.is_some();
         let xid = waiting.or(Xid::from_u64(1)).expect("1 is a valid XID");
         Self {
-            role: Role::Outside {
-                is_awaited,
-                is_local,
-            },
+            role: Role::Outside { is_awaited, local },
             ..Self::new(xid)
         }
     }
 
-    fn is_inside(&self) -> bool {
+    pub(crate) fn is_inside(&self) -> bool {
         !matches!(self.role, Role::Outside { .. })
     }
 
@@ -204,7 +210,28 @@ pub fn waiting_xid() -> Option<Xid> {
 /// Returns true inside [`local`], unless a transaction has begun there.
 #[must_use]
 pub fn is_local() -> bool {
-    stored().is_some_and(|context| matches!(context.role, Role::Outside { is_local: true, .. }))
+    local_kind() == Local::Chosen
+}
+
+/// Returns true in a request or a handler that only the safety level runs as ordinary work.
+#[doc(hidden)]
+#[must_use]
+pub fn is_local_by_level() -> bool {
+    local_kind() == Local::Implied
+}
+
+fn local_kind() -> Local {
+    match stored().map(|context| context.role) {
+        Some(Role::Outside { local, .. }) => local,
+        _ => Local::No,
+    }
+}
+
+/// Returns the context for a request or a handler that has no transaction.
+#[doc(hidden)]
+#[must_use]
+pub fn by_level() -> Option<TransactionContext> {
+    safety::is_on().then(|| TransactionContext::outside(None, Local::Implied))
 }
 
 /// Returns the current task's transaction if it can be joined. A saga step cannot join its own
@@ -259,7 +286,7 @@ pub fn sync_scope<R>(context: Option<TransactionContext>, f: impl FnOnce() -> R)
 /// Runs `future` outside any transaction. The caller's transaction resumes afterward.
 pub fn suspend<F: Future>(future: F) -> Scoped<F> {
     scope(
-        Some(TransactionContext::outside(waiting_xid(), false)),
+        Some(TransactionContext::outside(waiting_xid(), Local::No)),
         future,
     )
 }
@@ -271,7 +298,7 @@ pub fn suspend<F: Future>(future: F) -> Scoped<F> {
 /// transaction has written.
 pub fn local<F: Future>(future: F) -> Scoped<F> {
     scope(
-        Some(TransactionContext::outside(waiting_xid(), true)),
+        Some(TransactionContext::outside(waiting_xid(), Local::Chosen)),
         future,
     )
 }
@@ -286,7 +313,7 @@ pub fn carry<F: Future>(future: F) -> Scoped<F> {
 ///
 /// The transaction does not wait for the task. Await the handle before the transaction ends, or the
 /// task's writes are refused as too late. At [safety level](crate::safety) 1, the transaction then
-/// rolls back.
+/// rolls back, also if the task was aborted but not awaited.
 ///
 /// # Errors
 /// [`NoTransaction`] if the caller has no transaction. The task is not spawned.
@@ -299,6 +326,8 @@ where
     F::Output: Send + 'static,
 {
     let context = require()?;
+    // An enclosing `retry` cannot see what the task does.
+    attempt::note(|attempt| attempt.has_effect = true);
     let work = context.begin_harmless_work("a task from `spawn_in_transaction`");
     // Boxed, because an async block would otherwise hold the future twice.
     let future = Box::pin(scope(Some(context), future));

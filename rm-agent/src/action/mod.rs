@@ -355,7 +355,9 @@ pub(crate) async fn run_handler(
     work: impl Future<Output = Result<(), HandlerError>> + Send,
     of_database: fn(&sqlx::Error) -> PhaseTwoError,
 ) -> Result<(), PhaseTwoError> {
-    let ended = catch_panic(work).await;
+    // A saga step has a context. The other handlers are ordinary work, whose calls have lost nothing.
+    let context = context::stored().or_else(context::by_level);
+    let ended = context::scope(context, catch_panic(work)).await;
     ended.map_err(|error| error.into_phase_two_error(of_database))
 }
 

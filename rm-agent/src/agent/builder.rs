@@ -325,8 +325,8 @@ impl RmAgentBuilder {
         self.require_transaction()
     }
 
-    /// Raises the [safety level](crate::safety) of the whole process, as `ACCEDE_SAFETY` does. Use 1,
-    /// which implies [`require_transaction`](Self::require_transaction).
+    /// Raises the [safety level](crate::safety) of the whole process, as `ACCEDE_SAFETY` does. Use 1.
+    /// Its pools then refuse a write that has lost its context.
     pub fn safety(mut self, level: u8) -> Self {
         self.safety = level;
         self

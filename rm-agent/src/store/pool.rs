@@ -49,7 +49,7 @@ use super::{
     },
     xa::Ending,
 };
-use crate::{context::Kind, error::Error, limits, registrar::Registrar, safety};
+use crate::{context::Kind, error::Error, limits, registrar::Registrar};
 
 /// A connection pool for one database whose transactions take part in global transactions. Clones
 /// are cheap and share the connections.
@@ -222,11 +222,6 @@ impl<DB: Dialect> AtPool<DB> {
         self.inner.pool_settings.full_images
     }
 
-    /// Whether writes need a global transaction.
-    pub(super) fn requires_transaction(&self) -> bool {
-        self.inner.pool_settings.requires_transaction || safety::is_on()
-    }
-
     /// Whether a transaction is waiting for a connection.
     pub(super) fn has_waiters(&self) -> bool {
         self.inner.connection_cache.has_waiters()
@@ -272,7 +267,7 @@ impl<DB: Dialect> AtPool<DB> {
 
     /// The kind of local transaction that the current task would begin.
     pub(super) fn kind(&self) -> Kind {
-        Kind::of_task_in(self.requires_transaction())
+        Kind::of_task_in(self.inner.pool_settings.requires_transaction)
     }
 
     /// Begins a transaction: a branch of the current task's global transaction, or a plain local

@@ -35,7 +35,7 @@ fn wrap(arguments: &Arguments, function: &ItemFn, body: &Body) -> TokenStream {
     } = function;
     let returned = &body.returned;
     // With this span, errors about the return type point at that type.
-    let kind = quote_spanned! {returned.span()=> ::core::marker::PhantomData::<#returned> };
+    let kind = quote_spanned! {returned.span()=> __accede_kind };
     let (run, verdict) = (
         run(arguments, function, &kind),
         verdict(&arguments.rule, &kind),
@@ -44,7 +44,7 @@ fn wrap(arguments: &Arguments, function: &ItemFn, body: &Body) -> TokenStream {
     let mut code = match arguments.retries {
         0 => quote! {
             let __accede_run = #run;
-            __accede_run.once(#verdict, ::std::boxed::Box::pin(async move { #work })).await
+            __accede_run.once(#verdict, async move { #work }).await
         },
         retries => {
             let clones = clone_parameters(function);
@@ -53,7 +53,7 @@ fn wrap(arguments: &Arguments, function: &ItemFn, body: &Body) -> TokenStream {
                 loop {
                     #clones
                     let __accede_attempt =
-                        __accede_run.attempt(#verdict, ::std::boxed::Box::pin(async { #work }));
+                        __accede_run.attempt(#verdict, async { #work });
                     if let ::core::option::Option::Some(__accede_result) = __accede_attempt.await {
                         break __accede_result;
                     }
@@ -61,6 +61,7 @@ fn wrap(arguments: &Arguments, function: &ItemFn, body: &Body) -> TokenStream {
             }
         }
     };
+    code = quote! { let #kind = ::core::marker::PhantomData::<#returned>; #code };
     if body.is_boxed {
         code = quote! { ::std::boxed::Box::pin(async move { #code }) };
     }

@@ -20,7 +20,10 @@ impl Drop for GlobalTransaction {
             Unanswered::Nothing => None,
         };
         // The hooks have already run, unless the commit or rollback future was dropped.
-        self.ended(|| self.unknown("the caller stopped waiting for the response"));
+        self.ended(|| match self.rolled_back.clone() {
+            Some(back) => Ended::RolledBack(back),
+            None => self.unknown("the caller stopped waiting for the response"),
+        });
         if let Some(body) = body {
             let inner = Arc::clone(&self.client.inner);
             self.in_background(async move { drop(inner.decide(xid, body).await) });

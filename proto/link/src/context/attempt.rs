@@ -3,7 +3,7 @@
 //! The pools report conflicts here, so a retry works with any error type, even one that has dropped
 //! the database's error.
 
-use std::{cell::Cell, pin::Pin};
+use std::cell::Cell;
 
 use accede_proto::Xid;
 
@@ -18,6 +18,8 @@ pub struct Attempt {
     pub conflict: Option<Conflict>,
     /// It has read from a database.
     pub has_read: bool,
+    /// It has run a write, which need not have committed.
+    pub has_written: bool,
     /// It has committed a write or made a call, which a repetition would duplicate.
     pub has_effect: bool,
 }
@@ -31,13 +33,15 @@ pub struct Conflict {
     pub needs_read: bool,
 }
 
-/// Runs one attempt. An enclosing attempt learns what happened in it.
-pub async fn run<F: Future>(work: Pin<Box<F>>) -> (F::Output, Attempt) {
+/// Runs one attempt. An enclosing attempt learns what happened in it. Box a large `work`, because
+/// this future holds it several times.
+pub async fn run<F: Future>(work: F) -> (F::Output, Attempt) {
     let observed = async { (work.await, CURRENT.with(Cell::get)) };
     let (output, attempt) = CURRENT.scope(Cell::default(), observed).await;
     note(|outer| {
         outer.conflict = attempt.conflict.or(outer.conflict);
         outer.has_read |= attempt.has_read;
+        outer.has_written |= attempt.has_written;
         outer.has_effect |= attempt.has_effect;
     });
     (output, attempt)

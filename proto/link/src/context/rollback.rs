@@ -43,6 +43,6 @@ pub(crate) fn start(xid: Xid, reason: String) {
                 return;
             }
         }
-        tracing::info!(%xid, "the rollback is left to the caller, unless it has happened already");
+        tracing::warn!(%xid, "the coordinator has not confirmed the rollback, so that is left to the caller");
     });
 }

@@ -9,7 +9,7 @@ use super::{
 };
 use crate::{
     context::{
-        DoomWatch, Scoped, TransactionContext,
+        self, DoomWatch, Local, Scoped, TransactionContext,
         part::{Part, Summary, Written},
         rollback, scope, span, sync_scope,
     },
@@ -19,7 +19,7 @@ use crate::{
 /// What a server does with a request that has no XID.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum WithoutXid {
-    /// Runs it outside any transaction, which at safety level 1 means `Local`.
+    /// Runs it outside any transaction, and at safety level 1 as ordinary work.
     #[default]
     Outside,
     /// Runs it inside [`local`](crate::context::local).
@@ -91,6 +91,8 @@ pub struct Admitted {
 #[derive(Debug)]
 struct Joined {
     part: Part,
+    /// The context of an outer layer of the same request, which gets none of the reports.
+    enclosing: Option<TransactionContext>,
     watch: DoomWatch,
     /// The request's method and path.
     name: String,
@@ -114,10 +116,14 @@ impl Admitted {
         let context =
             context.inspect_err(|refusal| tracing::warn!(%refusal, "refused a request"))?;
         let Some(context) = context else {
-            let is_local = (without_xid == WithoutXid::Local || safety::is_on())
-                && !headers::has_lost_context(headers);
+            let context = match without_xid {
+                _ if headers::has_lost_context(headers) => None,
+                WithoutXid::Outside => context::by_level(),
+                WithoutXid::Local => Some(TransactionContext::outside(None, Local::Chosen)),
+                WithoutXid::Refuse => None,
+            };
             return Ok(Self {
-                context: is_local.then(|| TransactionContext::outside(None, true)),
+                context,
                 joined: None,
             });
         };
@@ -126,6 +132,7 @@ impl Admitted {
             context: Some(part.context()),
             joined: Some(Joined {
                 part,
+                enclosing: context::joinable().filter(|outer| outer.xid() == context.xid()),
                 watch: DoomWatch::new(context.xid()),
                 name: format!("{method} {path}"),
             }),
@@ -144,7 +151,7 @@ impl Admitted {
         let Some(joined) = self.joined.take() else {
             return Verdict::default();
         };
-        let (xid, summary) = (joined.part.context().xid(), joined.part.close());
+        let (xid, summary) = (joined.part.context().xid(), joined.close());
         let is_final = joined.roll_back_if_written(&summary, ending) && ending == Ending::Failure;
         // Without the level, a slip that the caller sees as an error deserves no warning.
         let checks_slips = ending == Ending::Success || safety::is_on();
@@ -172,12 +179,19 @@ impl Admitted {
 impl Drop for Admitted {
     fn drop(&mut self) {
         if let Some(joined) = self.joined.take() {
-            joined.roll_back_if_written(&joined.part.close(), Ending::Failure);
+            joined.roll_back_if_written(&joined.close(), Ending::Failure);
         }
     }
 }
 
 impl Joined {
+    fn close(&self) -> Summary {
+        let summary = self.part.close();
+        self.enclosing
+            .inspect(|outer| outer.note_written(summary.written));
+        summary
+    }
+
     /// A client or a gateway that repeats a failed request hides the failure from the caller, so the
     /// coordinator must hear of it from here.
     fn roll_back_if_written(&self, summary: &Summary, ending: Ending) -> bool {

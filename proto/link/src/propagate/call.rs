@@ -11,7 +11,7 @@ use super::{
 };
 use crate::{
     context::{
-        TransactionContext, doom_transaction, in_scope, joinable,
+        TransactionContext, attempt, doom_transaction, in_scope, joinable,
         part::{Work, Written},
     },
     safety::{self, Slip},
@@ -28,6 +28,19 @@ pub(super) enum OnError {
     Allow,
 }
 
+/// Adds the headers for the task's context to a request, and returns its transaction.
+pub(super) fn add_headers(method: &Method, headers: &mut HeaderMap) -> Option<TransactionContext> {
+    if let Some(context) = joinable() {
+        headers::write_context(headers, context);
+        return Some(context);
+    }
+    if in_scope().is_none() && safety::is_on() {
+        headers::write_lost_context(headers);
+    }
+    attempt::note(|attempt| attempt.has_effect |= needs_transaction(method, headers));
+    None
+}
+
 /// A call inside a transaction. Dropping it without a response is a slip, because nobody knows how
 /// much of its work the other service has done.
 #[derive(Debug)]
@@ -42,34 +55,41 @@ pub(super) struct Call {
 impl Call {
     /// Adds the transaction's headers to a request. Returns `None` if no transaction depends on its
     /// response.
-    pub(super) fn begin(method: &Method, path: &str, headers: &mut HeaderMap) -> Option<Self> {
-        if in_scope().is_none() && safety::is_on() {
-            headers::write_lost_context(headers);
-        }
-        let context = joinable()?;
-        headers::write(headers, Some(context));
+    ///
+    /// # Errors
+    /// The reason not to send it, if it is too late for its transaction.
+    pub(super) fn begin(
+        method: &Method,
+        path: &str,
+        headers: &mut HeaderMap,
+    ) -> Result<Option<Self>, String> {
+        let Some(context) = add_headers(method, headers) else {
+            return Ok(None);
+        };
         let (name, may_write) = (
             format!("{method} {path}"),
             needs_transaction(method, headers),
         );
         let what = format!("the call {name}");
         let work = match may_write {
-            true => context.begin_work(what).ok(),
-            false => Some(context.begin_harmless_work(what)),
+            true => context.begin_work(what)?,
+            false => context.begin_harmless_work(what),
         };
-        let Some(work) = work else {
-            // Only the called service can refuse it, because a client's error type is not ours.
-            tracing::warn!(xid = %context.xid(), "{name} is too late for its transaction");
-            headers::remove(headers);
-            headers::write_lost_context(headers);
-            return None;
-        };
-        Some(Self {
+        Ok(Some(Self {
             context,
             name,
             may_write,
             work: work.must_end(Slip::FailedCall),
-        })
+        }))
+    }
+
+    /// Notes that the response comes from a redirect's target, and so says nothing about the writes
+    /// of the first request.
+    #[cfg(feature = "reqwest")]
+    pub(super) fn note_redirect(&self) {
+        if self.may_write {
+            self.context.note_written(Written::Yes);
+        }
     }
 
     /// Ends a call that got no response. The error's text may have the URL's credentials, so it is
@@ -103,8 +123,9 @@ impl Call {
         context.note_written(match error {
             _ if has_written => Written::Yes,
             _ if !self.may_write || has_value(marks, WRITTEN_HEADER, "0") => Written::No,
-            Some(_) => Written::Maybe,
-            None => Written::Yes,
+            // Without the level, services do not say, and each read by gRPC would earn a warning.
+            None if safety::is_on() => Written::Yes,
+            _ => Written::Maybe,
         });
         let Some((status, on_error)) = error else {
             if self.may_write && !has_value(marks, JOINED_HEADER, &context.xid().to_string()) {
@@ -115,7 +136,9 @@ impl Call {
         };
         let is_allowed = on_error == OnError::Allow && !marks.contains_key(ROLLBACK_ONLY_HEADER);
         if on_error == OnError::Slip {
-            context.note_slip(Slip::FailedCall, format!("{name} returned {status}"));
+            if self.may_write || safety::is_on() {
+                context.note_slip(Slip::FailedCall, format!("{name} returned {status}"));
+            }
         } else if !is_allowed {
             doom_transaction(context.xid(), format_args!("{name} returned {status}"));
         } else if has_written {

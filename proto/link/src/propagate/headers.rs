@@ -6,7 +6,7 @@ use accede_proto::{ParseXidError, XID_HEADER, XID_HEADER_SEATA, Xid};
 use http::{HeaderMap, HeaderName, HeaderValue};
 use tonic::{Code, Status};
 
-use crate::context::TransactionContext;
+use crate::context::{TransactionContext, part::Written};
 
 /// The header that carries the time left before the transaction's deadline, in milliseconds.
 pub const DEADLINE_HEADER: &str = "x-accede-deadline-ms";
@@ -73,9 +73,14 @@ pub enum InvalidHeader {
 ///
 /// Use this for clients that cannot use a layer from this module.
 pub fn write(headers: &mut HeaderMap, context: Option<TransactionContext>) {
-    let Some(context) = context.filter(|context| !context.is_step()) else {
-        return;
-    };
+    if let Some(context) = context.filter(|context| !context.is_step() && context.is_inside()) {
+        // Nothing reports the response to this call.
+        context.note_written(Written::Maybe);
+        write_context(headers, context);
+    }
+}
+
+pub(super) fn write_context(headers: &mut HeaderMap, context: TransactionContext) {
     let xid = HeaderValue::try_from(context.xid().to_string())
         .expect("an XID is shown as hex digits, all legal in a header");
     headers.insert(XID, xid);

@@ -27,8 +27,9 @@ use crate::context::Scoped;
 /// If a call made by the handler has [doomed](crate::context::doom) the transaction, a successful
 /// response is replaced with an error: gRPC `ABORTED` or HTTP 424.
 ///
-/// At [safety level](crate::safety) 1, this is the same as [`LocalIncomingXidLayer`], and a request
-/// that has written and then fails rolls its transaction back.
+/// At [safety level](crate::safety) 1, a request that has written and then fails rolls its
+/// transaction back. A request without a transaction runs as behind [`LocalIncomingXidLayer`], except
+/// on a pool that was told to require a transaction.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct IncomingXidLayer;
 

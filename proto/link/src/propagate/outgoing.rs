@@ -10,14 +10,11 @@ use tower_layer::Layer;
 use tower_service::Service;
 
 use super::{
-    headers,
+    call,
     lost::{self, Origin},
     refusal::needs_transaction,
 };
-use crate::{
-    context::{self, part::Written},
-    safety,
-};
+use crate::{context::part::Written, safety};
 
 /// Propagates the current transaction with every request.
 ///
@@ -90,12 +87,12 @@ where
 
     fn call(&mut self, mut request: Request<B>) -> Self::Future {
         self.warn_if_lost(&request);
-        if let Some(context) = context::joinable() {
-            headers::write(request.headers_mut(), Some(context));
-            if needs_transaction(request.method(), request.headers()) {
-                context.note_written(Written::Maybe);
-                warn_that_responses_are_unchecked();
-            }
+        let method = request.method().clone();
+        if let Some(context) = call::add_headers(&method, request.headers_mut())
+            && needs_transaction(&method, request.headers())
+        {
+            context.note_written(Written::Maybe);
+            warn_that_responses_are_unchecked();
         }
         self.inner.call(request)
     }

@@ -1,5 +1,7 @@
 //! Middleware that propagates the transaction through reqwest clients.
 
+use std::io;
+
 use http::Extensions;
 use reqwest::{Request, Response, StatusCode};
 use reqwest_middleware::{Middleware, Next};
@@ -84,11 +86,16 @@ async fn send(
     next: Next<'_>,
     on_error: impl FnOnce(StatusCode) -> OnError,
 ) -> reqwest_middleware::Result<Response> {
-    let (method, path) = (request.method().clone(), request.url().path().to_owned());
-    let call = Call::begin(&method, &path, request.headers_mut());
+    let (method, url) = (request.method().clone(), request.url().clone());
+    let call = Call::begin(&method, url.path(), request.headers_mut());
+    let call =
+        call.map_err(|reason| reqwest_middleware::Error::middleware(io::Error::other(reason)))?;
     let answer = next.run(request, extensions).await;
     match (call, &answer) {
         (Some(call), Ok(answer)) => {
+            if answer.url().path() != url.path() {
+                call.note_redirect();
+            }
             let status = answer.status();
             call.end_with_status(status, on_error(status), answer.headers());
         }

@@ -70,7 +70,10 @@ where
     fn call(&mut self, request: Request<In>) -> Self::Future {
         let (mut head, body) = request.into_parts();
         lost::warn_outside_any_scope(&head.method, head.uri.path(), &head.headers);
-        let mut call = Call::begin(&head.method, head.uri.path(), &mut head.headers);
+        let mut call = match Call::begin(&head.method, head.uri.path(), &mut head.headers) {
+            Ok(call) => call,
+            Err(reason) => return Box::pin(async { Ok(Status::aborted(reason).into_http()) }),
+        };
         let response = self.inner.call(Request::from_parts(head, body));
         let allowed = Arc::clone(&self.allowed);
         Box::pin(async move {

@@ -89,7 +89,12 @@ where
         self.inner.warn_if_lost(&request);
         let (mut head, body) = request.into_parts();
         lost::warn_outside_any_scope(&head.method, head.uri.path(), &head.headers);
+        // This layer has no error of its own for a late call. The call keeps its XID, so that it
+        // cannot outlast a rollback.
         let call = Call::begin(&head.method, head.uri.path(), &mut head.headers);
+        let call = call
+            .inspect_err(|reason| tracing::warn!(reason))
+            .unwrap_or_default();
         StrictOutgoingFuture {
             answer: self.inner.inner.call(Request::from_parts(head, body)),
             call,

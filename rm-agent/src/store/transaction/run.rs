@@ -55,6 +55,7 @@ impl<DB: Dialect> AtConnection<DB> {
         if DB::only_reads(&plan) {
             return Ok(self.read(statement));
         }
+        let sql = statement.sql.clone();
         match DB::run(self, statement, &plan).await {
             Ok(steps) => {
                 self.state = State::Open;
@@ -62,12 +63,15 @@ impl<DB: Dialect> AtConnection<DB> {
             }
             Err(Failed { error, alone }) => {
                 DB::learn(&self.pool, &error);
-                if alone {
+                let error = if alone {
                     self.state = State::Open;
                     self.retryable = false;
-                    return Err(error);
-                }
-                Err(self.fail_with(error))
+                    error
+                } else {
+                    self.fail_with(error)
+                };
+                self.writes.note_failed_plan(sql.as_str(), &error);
+                Err(error)
             }
         }
     }

@@ -155,8 +155,10 @@ impl<DB: Dialect> AtConnection<DB> {
                 DB::after_savepoint(self, &command).await?;
                 self.state = State::Open;
                 self.retryable = false;
-                if returns {
-                    self.writes.note_rollback_to_savepoint();
+                match command {
+                    SavepointCommand::Set(_) => self.writes.note_savepoint(),
+                    SavepointCommand::RollBackTo(_) => self.writes.note_rollback_to_savepoint(),
+                    SavepointCommand::Release(_) => {}
                 }
                 Ok(done)
             }

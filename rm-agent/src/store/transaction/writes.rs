@@ -53,20 +53,45 @@ struct State {
 
 impl Drop for State {
     fn drop(&mut self) {
-        let failure = self.failed_write.take().or(self.failed_read.take());
-        if let (Some(context), Some(failure)) = (self.context, failure) {
-            context.note_slip(Slip::FailedWrite, failure);
-        }
+        self.failed_write = self.failed_write.take().or(self.failed_read.take());
+        self.report_failed_write();
     }
 }
 
 impl State {
+    fn report_failed_write(&mut self) {
+        if let (Some(context), Some(failure)) = (self.context, self.failed_write.take()) {
+            context.note_slip(Slip::FailedWrite, failure);
+        }
+    }
+
     fn begin_work(&mut self) -> Result<(), Error> {
         if let (Some(context), None) = (self.context, &self.work) {
             let work = context.begin_work("a local transaction that writes");
             self.work = Some(work.map_err(late)?);
         }
         Ok(())
+    }
+
+    /// `had_written` says whether an earlier statement has written.
+    fn note_failure(&mut self, error: &sqlx::Error, is_write: bool, had_written: bool) {
+        let is_duplicate = error
+            .as_database_error()
+            .is_some_and(|error| error.is_unique_violation());
+        if self.note_conflict(error) {
+            // What follows in this local transaction fails only because of the conflict.
+            (self.has_written, self.work) = (false, None);
+        } else if matches!(Error::from_sqlx(error), Some(Error::Broken { .. })) && !had_written {
+            // The failure that broke it has had its own report.
+        } else if is_write && (had_written || !is_duplicate) {
+            self.failed_write
+                .get_or_insert_with(|| format!("a write failed ({})", text(error)));
+        } else if had_written {
+            let failure = || format!("a local transaction failed after a write ({})", text(error));
+            self.failed_read.get_or_insert_with(failure);
+        } else if is_write {
+            self.work = None;
+        }
     }
 
     /// Returns whether the error is a conflict.
@@ -165,6 +190,18 @@ impl Writes {
         })
     }
 
+    /// Notes the failure of a statement whose plan writes or locks, such as the call of a function.
+    pub(in crate::store) fn note_failed_plan(&self, sql: &str, error: &sqlx::Error) {
+        if !words(sql).any(|word| is_one_of(word, &["FOR", "LOCK"])) {
+            self.update(|state| state.note_failure(error, true, state.has_written));
+        }
+    }
+
+    /// A rollback to this savepoint will not excuse a write that has already failed.
+    pub(in crate::store) fn note_savepoint(&self) {
+        self.update(State::report_failed_write);
+    }
+
     pub(in crate::store) fn note_rollback_to_savepoint(&self) {
         self.update(|state| (state.failed_write, state.failed_read) = (None, None));
     }
@@ -228,30 +265,13 @@ impl Running {
         }
         let Some(error) = error else {
             state.has_written |= self.may_write;
+            attempt::note(|attempt| attempt.has_written |= self.may_write);
             if self.may_write && state.is_single && state.context.is_none() {
                 attempt::note(|attempt| attempt.has_effect = true);
             }
             return;
         };
-        let is_duplicate = error
-            .as_database_error()
-            .is_some_and(|error| error.is_unique_violation());
-        if state.note_conflict(error) {
-            // What follows in this local transaction fails only because of the conflict.
-            (state.has_written, state.work) = (false, None);
-        } else if matches!(Error::from_sqlx(error), Some(Error::Broken { .. })) && !self.had_written
-        {
-            // The failure that broke it has had its own report.
-        } else if self.may_write && (self.had_written || !is_duplicate) {
-            state
-                .failed_write
-                .get_or_insert_with(|| format!("a write failed ({})", text(error)));
-        } else if self.had_written {
-            let failure = || format!("a local transaction failed after a write ({})", text(error));
-            state.failed_read.get_or_insert_with(failure);
-        } else if self.may_write {
-            state.work = None;
-        }
+        state.note_failure(error, self.may_write, self.had_written);
     }
 
     pub(in crate::store) fn end_commit(mut self, error: Option<&sqlx::Error>) {
@@ -292,18 +312,27 @@ pub(in crate::store) fn may_write(sql: &str) -> bool {
     const WRITES: [&str; 9] = [
         "INSERT", "UPDATE", "DELETE", "MERGE", "REPLACE", "TRUNCATE", "CALL", "DO", "COPY",
     ];
-    let is_one_of = |word: &str, words: &[&str]| words.iter().any(|w| w.eq_ignore_ascii_case(word));
-    let sql = without_leading_comments(sql);
-    let mut words = sql.split(|letter: char| !letter.is_alphanumeric() && letter != '_');
+    let mut words = words(without_leading_comments(sql));
     let first = words.next().unwrap_or_default();
     if !first.eq_ignore_ascii_case("WITH") {
         return is_one_of(first, &WRITES);
     }
-    let (mut previous, mut words) = (first, words.filter(|word| !word.is_empty()));
+    let mut previous = first;
     words.any(|word| {
         let locks = is_one_of(std::mem::replace(&mut previous, word), &["FOR", "KEY"]);
         !locks && is_one_of(word, &WRITES[..4])
     })
+}
+
+fn words(sql: &str) -> impl Iterator<Item = &str> {
+    let words = sql.split(|letter: char| !letter.is_alphanumeric() && letter != '_');
+    words.filter(|word| !word.is_empty())
+}
+
+fn is_one_of(word: &str, keywords: &[&str]) -> bool {
+    keywords
+        .iter()
+        .any(|keyword| keyword.eq_ignore_ascii_case(word))
 }
 
 fn without_leading_comments(mut sql: &str) -> &str {

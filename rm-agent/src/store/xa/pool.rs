@@ -208,7 +208,7 @@ impl<DB: Concurrent> XaPool<DB> {
 
     async fn begin_beside_at_with(&self, kind: Kind) -> Result<AtTransaction<DB>, sqlx::Error> {
         if let Kind::Branch(_) = kind {
-            self.ready().await?;
+            Box::pin(self.ready()).await?;
         }
         self.at.begin_as(kind, Ending::Prepared).await
     }
@@ -216,7 +216,7 @@ impl<DB: Concurrent> XaPool<DB> {
     async fn begin_as(&self, kind: Kind) -> Result<XaTransaction<DB>, sqlx::Error> {
         match kind {
             Kind::Plain | Kind::ReadOnly => {}
-            Kind::Branch(_) => self.ready().await?,
+            Kind::Branch(_) => Box::pin(self.ready()).await?,
             Kind::Checked(_) => {
                 return Err(Error::Configuration(
                     "an XA pool cannot check row locks, which a global_lock scope requires: \
@@ -226,7 +226,7 @@ impl<DB: Concurrent> XaPool<DB> {
                 .into());
             }
         }
-        let pooled = self.at.acquire_for(kind).await?;
+        let pooled = Box::pin(self.at.acquire_for(kind)).await?;
         let connection = XaConnection::new(self.at.clone(), pooled, kind);
         Ok(XaTransaction(Box::new(connection)))
     }

@@ -310,7 +310,8 @@ macro_rules! keys_on_each_database {
             }
 
             let home = tempfile::tempdir()?;
-            let url: String = $url(home.path()).await;
+            let url = $url;
+            let url: String = url(home.path()).await;
             let (pool, runs) = (sqlx::Pool::<$database>::connect(&url).await?, AtomicU32::new(0));
             // The second coordinator knows no keys.
             for _ in 0..2 {
