@@ -22,9 +22,9 @@ from .checkout import Setup
 from .play import SCENARIOS, play
 from .report import Report, Results
 from .servers import DAEMON, TARGET, forget_own_settings, start_postgres
-from .service import build
+from .service import build, has_agent
 
-_LANGUAGES = ["python", "node", "go", "java"]
+_LANGUAGES = ["python", "node", "go", "java", "rust"]
 # A held session lasts for a minute at most.
 _TIMEOUTS = range(2, 61)
 
@@ -41,7 +41,8 @@ def parse() -> argparse.Namespace:
     add("--mode", choices=["at", "held"], default="at", help="the proxy's mode (default: at)")
     add("--language", choices=_LANGUAGES, action="append", help="run only this; may be repeated")
     add("--all-kills", action="store_true", help="kill before and after every statement and call")
-    add("--timeout", type=int, default=10, metavar="SECONDS", help="of an order (default: 10)")
+    timeout = "of an order (default: 10, which Rust always has)"
+    add("--timeout", type=int, default=10, metavar="SECONDS", help=timeout)
     add("--verbose", action="store_true", help="print each kill")
     add("--json", action="store_true", help="print the result as JSON on the last line of stdout")
     # The shop's JSON, which `./dev demo --polyglot` passes on so that it prints one result.
@@ -49,6 +50,10 @@ def parse() -> argparse.Namespace:
     options = parser.parse_args()
     if options.timeout not in _TIMEOUTS:
         parser.error(f"--timeout must be between {_TIMEOUTS[0]} and {_TIMEOUTS[-1]} seconds")
+    able = [each for each in _LANGUAGES if options.mode == "at" or not has_agent(each)]
+    if unable := set(options.language or []).difference(able):
+        parser.error(f"{unable.pop()} has no proxy, and runs only with --mode at")
+    options.language = [each for each in able if each in (options.language or able)]
     return options
 
 
@@ -111,8 +116,7 @@ def main() -> int:
     forget_own_settings()
     for name in (signal.SIGTERM, signal.SIGHUP):
         signal.signal(name, signal.default_int_handler)
-    chosen = [language for language in _LANGUAGES if language in (options.language or _LANGUAGES)]
-    report = Report(options.mode, SCENARIOS, chosen)
+    report = Report(options.mode, SCENARIOS, options.language)
     first = report.columns[0]
     with ExitStack() as exits:
         try:

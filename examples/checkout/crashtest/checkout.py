@@ -10,13 +10,12 @@ from pathlib import Path
 
 from processes import Processes, psql, until
 
-from . import http_relay
+from . import grpc_relay, http_relay, postgres_relay
 from .books import Order, Row, Traces, disagreement
-from .postgres_relay import PostgresRelay
 from .provider import Provider
 from .server import Request
 from .servers import EXAMPLE, Coordinator, database_url, start_proxy
-from .service import Service
+from .service import Service, has_agent
 from .watch import Exchange, Forward, Kill, Watch
 
 USUAL_CENTS = 4200
@@ -54,6 +53,7 @@ class Checkout:
 
     def __init__(self, language: str, setup: Setup) -> None:
         processes, self.timeout = setup.processes, setup.timeout
+        self.has_agent = has_agent(language)
         self.orders: list[Order] = []
         self.scenario = ""
         """The scenario to which new orders belong."""
@@ -64,22 +64,30 @@ class Checkout:
 
         callbacks = http_relay.start("callback", self.service.deliver, self._cross)
         self.coordinator = Coordinator(processes, f"{language}-coordinator", callbacks)
-        subscription = ["order.placed", "email", "--url", f"{callbacks}/events/order-placed"]
-        self.coordinator.accede("subscription", "add", *subscription)
 
         name = f"checkout_{language}"
         psql(database_url(setup.postgres_port, "postgres"), "--command", f"CREATE DATABASE {name}")
         self._database = database_url(setup.postgres_port, name)
         psql(self._database, "--file", str(EXAMPLE / "schema.sql"), "--command", _FIXTURES)
-        proxy = start_proxy(
-            processes, f"{language}-proxy", self.coordinator, self._database, setup.mode
-        )
+        self.coordinator.accede("schema", "create", self._database)
+
+        if self.has_agent:
+            database = postgres_relay.start(setup.postgres_port, self._cross, of_agent=True)
+            coordinator = grpc_relay.start(self.coordinator.port, self._cross)
+        else:
+            subscription = ["order.placed", "email", "--url", f"{callbacks}/events/order-placed"]
+            self.coordinator.accede("subscription", "add", *subscription)
+            proxy = start_proxy(
+                processes, f"{language}-proxy", self.coordinator, self._database, setup.mode
+            )
+            database = postgres_relay.start(proxy, self._cross)
+            coordinator = http_relay.start(
+                "coordinator", lambda request: request.send(self.coordinator.url), self._cross
+            )
 
         self._settings = {
-            "DATABASE_URL": database_url(PostgresRelay(proxy, self._cross).port, name),
-            "ACCEDE_COORDINATOR": http_relay.start(
-                "coordinator", lambda request: request.send(self.coordinator.url), self._cross
-            ),
+            "DATABASE_URL": database_url(database, name),
+            "ACCEDE_COORDINATOR": coordinator,
             "PROVIDER_URL": http_relay.start("provider", self.provider.handle, self._cross),
             "PUBLIC_URL": callbacks,
             "WEBHOOK_SECRET": self.coordinator.secret,
@@ -113,7 +121,7 @@ class Checkout:
         self, order: Order, kill: Kill | None = None, *, count_fsyncs: bool = False
     ) -> Iterator[Watch]:
         # A late request still arrives within the action's timeout, as the guarantee requires.
-        watch = Watch(order.id, self.service, kill, delay=self.timeout / 2)
+        watch = Watch(order, self.service, kill, delay=self.timeout / 2)
         self._watches.append(watch)
         self._counts_fsyncs = count_fsyncs
         try:

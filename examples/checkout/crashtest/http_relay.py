@@ -6,7 +6,7 @@ import json
 from collections.abc import Callable
 
 from .server import Reply, Request, Server
-from .watch import Crossing, Exchange, Peer
+from .watch import BEGIN, Crossing, Exchange, Peer
 
 _DIRECTIONS = {"confirm": "confirm", "compensate": "cancel"}
 
@@ -17,12 +17,16 @@ def start(peer: Peer, send: Callable[[Request], Reply], cross: Crossing) -> str:
     def relay(request: Request) -> Reply:
         label = _label(peer, request)
         exchange = Exchange(peer, label, request, is_step=not label.endswith("GetOutcome"))
+        if peer != "coordinator":
+            exchange.subject = request.body
         reply = Reply(0, b"")
 
         def forward() -> None:
             nonlocal reply
             reply = send(request)
             exchange.response = reply.body
+            if label == BEGIN and reply.status == 200:
+                exchange.xid = f"{int(json.loads(reply.body)['xid']):016x}"
 
         cross(exchange, forward)
         return reply

@@ -15,6 +15,8 @@ from .watch import Exchange, Kill
 # On a busy machine, an order can time out before it reaches its kill.
 _ATTEMPTS = 3
 _LATE_AUTHORIZATION = Kill("late", "provider authorize")
+# How many polls and batches an order has depends on timing.
+_IRREGULAR = ("GetOutcome", "DELETE undo_log #")
 
 
 class Kills:
@@ -56,9 +58,12 @@ class Kills:
                 yield Kill("after", name)
 
     def _exchanges(self, path: Path) -> list[tuple[str, Exchange]]:
-        """Those that two orders have in common, except the polls, which depend on timing."""
+        """Those that two orders have in common, except the irregular ones."""
         one, other = (follow(self._checkout, path)[1].begun for _ in range(2))
-        names = [name for name in one if name in other and "GetOutcome" not in name]
+        if self._checkout.has_agent:
+            # Otherwise a change to the agent's SQL could drop a kill unnoticed.
+            expect("the steps of two orders", _steps(one), _steps(other))
+        names = [name for name in one if name in other and not any(x in name for x in _IRREGULAR)]
         return [(name, one[name]) for name in names[names.index(path.first) :]]
 
     def _play(self, choose: Callable[[Path], Iterable[Kill]], *paths: Path) -> str:
@@ -74,7 +79,7 @@ class Kills:
         with checkout.watching(order, kill) as watch:
             status = checkout.place(order)
             with suppress(TimeoutError):
-                until("the kill", lambda: watch.has_killed or path.callbacks <= watch.ended, 30)
+                until("the kill", lambda: watch.has_killed or path.has_ended(checkout, watch), 30)
             if not watch.disarm():
                 return False
         until("the service to die", lambda: watch.has_killed)
@@ -90,6 +95,11 @@ class Kills:
             order.story += ", retried at once"
             expect(f"{order.id} ({order.story})", checkout.place(order), path.status, 425)
         return True
+
+
+def _steps(exchanges: dict[str, Exchange]) -> list[str]:
+    """Without repetitions."""
+    return sorted(name for name, each in exchanges.items() if each.is_step and "#" not in name)
 
 
 def _count(number: int, noun: str) -> str:

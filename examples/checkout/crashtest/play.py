@@ -10,6 +10,7 @@ from .checkout import Checkout, Setup
 from .kills import Kills
 from .paths import expect
 from .report import Results
+from .service import has_agent
 
 _PLAIN = {
     "committed-order": scenarios.committed_order,
@@ -22,6 +23,7 @@ _PLAIN = {
     "unsigned-callback": scenarios.unsigned_callback,
     "replayed-callback": scenarios.replayed_callback,
 }
+_OF_HTTP_CALLBACKS = {"unsigned-callback", "replayed-callback"}
 SCENARIOS = [
     *_PLAIN,
     "forgotten-key",
@@ -35,12 +37,15 @@ SCENARIOS = [
 
 
 def play(setup: Setup, results: Results, all_kills: bool, say: Callable[[str], None]) -> None:
+    if has_agent(results.language):
+        results.inapplicable |= _OF_HTTP_CALLBACKS
     checkout = Checkout(results.language, setup)
     kills, forgotten = Kills(checkout, all_kills, say), scenarios.ForgottenKey(checkout)
 
     def run(name: str, scenario: Callable[[], str | None]) -> None:
-        checkout.scenario = name
-        results.run(name, scenario)
+        if name not in results.inapplicable:
+            checkout.scenario = name
+            results.run(name, scenario)
 
     def audit() -> None:
         checkout.settle()

@@ -1,59 +1,61 @@
-"""Relays the service's connections to the proxy, one round trip at a time."""
+"""Relays the service's connections to its database or proxy, one round trip at a time."""
 
 from __future__ import annotations
 
 import re
 import select
 import socket
-import threading
-from contextlib import suppress
-from socketserver import BaseRequestHandler, ThreadingTCPServer
 
+from .sockets import exactly, listen
 from .watch import Crossing, Exchange
 
 # The codes of SSLRequest and GSSENCRequest.
 _ENCRYPTION_REQUESTS = (80877103, 80877104)
+_TABLE = r'\s+(?:"public"\.)?"?(\w+)"?'
 _WRITE = re.compile(
-    r'\b(INSERT) INTO "?(\w+)|\b(UPDATE) "?(\w+)"? SET|\b(DELETE) FROM "?(\w+)', re.I
+    rf"\b(INSERT) INTO{_TABLE}|\b(UPDATE){_TABLE}\s+SET\b|\b(DELETE) FROM{_TABLE}", re.I
 )
+# An agent sends this with a connection's first commit.
+_PREPARE = re.compile(r"\bPREPARE \w+[^;]*;")
 
 
-class PostgresRelay(ThreadingTCPServer):
-    daemon_threads = True
-    request_queue_size = 128
+def start(port: int, cross: Crossing, *, of_agent: bool = False) -> int:
+    """Returns the relay's port.
 
-    def __init__(self, proxy_port: int, cross: Crossing) -> None:
-        super().__init__(("127.0.0.1", 0), _Connection)
-        self.proxy_port, self.cross = proxy_port, cross
-        self.port = self.server_address[1]
-        threading.Thread(target=self.serve_forever, daemon=True).start()
+    An agent also polls, and finishes earlier orders. So its statements belong to an order only once
+    their local transaction has mentioned that order.
+    """
+    return listen(
+        port, lambda service, database: _Connection(service, database, cross, of_agent).run()
+    )
 
 
-class _Connection(BaseRequestHandler):
-    server: PostgresRelay
-    request: socket.socket
-
-    def handle(self) -> None:
+class _Connection:
+    def __init__(
+        self, service: socket.socket, database: socket.socket, cross: Crossing, of_agent: bool
+    ) -> None:
+        self._service, self._database, self._cross = service, database, cross
         self._prepared: dict[bytes, bytes] = {}
         self._executed: list[bytes] = []
         self._unsent = b""
-        address = ("127.0.0.1", self.server.proxy_port)
-        with suppress(OSError), socket.create_connection(address) as self._proxy:
-            for end in (self.request, self._proxy):
-                end.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-            self._proxy.sendall(self._startup())
-            while True:
-                if self._proxy in select.select([self.request, self._proxy], [], [])[0]:
-                    self.request.sendall(_message(self._proxy))
-                else:
-                    self._take(_message(self.request))
+        self._of_agent = of_agent
+        # What the local transaction has sent so far, and what tells it from others.
+        self._transaction, self._identity = b"", object()
+
+    def run(self) -> None:
+        self._database.sendall(self._startup())
+        while True:
+            if self._database in select.select([self._service, self._database], [], [])[0]:
+                self._service.sendall(_message(self._database))
+            else:
+                self._take(_message(self._service))
 
     def _startup(self) -> bytes:
         while True:
-            packet = _packet(self.request)
+            packet = _packet(self._service)
             if int.from_bytes(packet[4:8], "big") not in _ENCRYPTION_REQUESTS:
                 return packet
-            self.request.sendall(b"N")
+            self._service.sendall(b"N")
 
     def _take(self, message: bytes) -> None:
         """Collects the service's messages up to one after which it waits for a response."""
@@ -74,29 +76,37 @@ class _Connection(BaseRequestHandler):
     def _round_trip(self) -> None:
         exchange = Exchange("database", label(b";".join(self._executed).decode()))
         self._executed.clear()
+        if self._of_agent:
+            if exchange.label == "DELETE accede_outbox" and self._transaction:
+                # A new agent tests its privileges, and rolls this back.
+                exchange.label = ""
+            self._transaction += self._unsent
+            exchange.subject, exchange.local_transaction = self._transaction, self._identity
 
         def forward() -> None:
             self._flush()
-            while not (message := _message(self._proxy)).startswith(b"Z"):  # ReadyForQuery
+            while not (message := _message(self._database)).startswith(b"Z"):  # ReadyForQuery
                 exchange.response += message
             exchange.response += message
             is_idle = message.endswith(b"I")
             exchange.is_step = is_idle and (exchange.is_write or exchange.label == "COMMIT")
+            if is_idle:
+                self._transaction, self._identity = b"", object()
 
         if exchange.label:
-            self.server.cross(exchange, forward)
+            self._cross(exchange, forward)
         else:
             forward()
-        self.request.sendall(exchange.response)
+        self._service.sendall(exchange.response)
 
     def _flush(self) -> None:
-        self._proxy.sendall(self._unsent)
+        self._database.sendall(self._unsent)
         self._unsent = b""
 
 
 def label(sql: str) -> str:
     """Such as `UPDATE stock` or `COMMIT`. Empty if nothing is executed, as in a pool's ping."""
-    if write := _WRITE.search(sql):
+    if write := _WRITE.search(_PREPARE.sub("", sql)):
         verb, table = filter(None, write.groups())
         return f"{verb.upper()} {table}"
     verbs = [verb.upper() for verb in re.findall(r"(?:^|;)\s*(\w+)", sql)]
@@ -104,17 +114,9 @@ def label(sql: str) -> str:
 
 
 def _message(source: socket.socket) -> bytes:
-    return _exactly(source, 1) + _packet(source)
+    return exactly(source, 1) + _packet(source)
 
 
 def _packet(source: socket.socket) -> bytes:
-    length = _exactly(source, 4)
-    return length + _exactly(source, int.from_bytes(length, "big") - 4)
-
-
-def _exactly(source: socket.socket, count: int) -> bytes:
-    # Without a buffer, whose contents `select` would not see.
-    data = source.recv(count, socket.MSG_WAITALL) if count else b""
-    if len(data) < count:
-        raise ConnectionError("the connection was closed")
-    return data
+    length = exactly(source, 4)
+    return length + exactly(source, int.from_bytes(length, "big") - 4)

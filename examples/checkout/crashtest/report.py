@@ -33,6 +33,8 @@ class Results:
     def __init__(self, language: str) -> None:
         self.language = language
         self.by_name: dict[str, Result] = {}
+        self.inapplicable: set[str] = set()
+        """The scenarios that cannot occur in this language, which count in no total."""
 
     def run(self, name: str, scenario: Callable[[], str | None]) -> None:
         """Records the scenario's note, or its error."""
@@ -57,6 +59,11 @@ class Results:
     def fail(self, name: str, reason: str) -> None:
         self.by_name.setdefault(name, Result()).reasons.append(reason)
 
+    def cell(self, name: str) -> str:
+        if name in self.inapplicable:
+            return "not applicable"
+        return str(self.by_name.get(name, "not run"))
+
     def all_passed(self) -> bool:
         return not any(result.reasons for result in self.by_name.values())
 
@@ -67,18 +74,18 @@ class Report:
         self.columns = [Results(language) for language in languages]
 
     def all_passed(self) -> bool:
-        is_complete = self._passed() == len(self._scenarios) * len(self.columns)
+        is_complete = self._passed() == self._total()
         return is_complete and all(column.all_passed() for column in self.columns)
 
     def text(self) -> str:
         rows = [["scenario", *(column.language for column in self.columns)]]
         for name in self._scenarios:
-            rows.append([name, *(str(c.by_name.get(name, "not run")) for c in self.columns)])
+            rows.append([name, *(column.cell(name) for column in self.columns)])
         lines = _table(rows)
         for name, result in self._details():
             if result.reasons:
                 lines.append(f"FAILED {name}, reason: {result.reason()}")
-        total = f"{self._passed()} of {len(self._scenarios) * len(self.columns)} passed"
+        total = f"{self._passed()} of {self._total()} passed"
         agree = "card, rows and email agree for every order"
         verdict = agree if self.all_passed() else f"could not confirm that {agree}"
         return "\n".join([*lines, f"{total} in mode {self._mode}: {verdict}"])
@@ -97,7 +104,7 @@ class Report:
         report = {
             "database": "postgres",
             "mode": self._mode,
-            "scenarios": earlier.get("scenarios", 0) + len(self._scenarios) * len(self.columns),
+            "scenarios": earlier.get("scenarios", 0) + self._total(),
             "passed": earlier.get("passed", 0) + self._passed(),
             "invariants_hold": earlier.get("invariants_hold", True) and self.all_passed(),
             "details": [*earlier.get("details", []), *details],
@@ -110,6 +117,9 @@ class Report:
             for column in self.columns
             for name, result in list(column.by_name.items())
         ]
+
+    def _total(self) -> int:
+        return sum(len(self._scenarios) - len(column.inapplicable) for column in self.columns)
 
     def _passed(self) -> int:
         results = (c.by_name.get(name) for c in self.columns for name in self._scenarios)

@@ -14,6 +14,8 @@ from .paths import COMMITTED, DECLINED, UNSAVED, expect, follow
 from .server import Request
 
 _DUPLICATES = 8
+# An agent awaits no response to its report that the try has ended.
+_OF_AN_ACTION = ("Actions/", "Branches/Register card.charge")
 
 
 def committed_order(checkout: Checkout) -> None:
@@ -98,7 +100,7 @@ def calls_of_an_action(checkout: Checkout) -> str:
     # Other work can only add fsyncs, so the lowest count is the action's own.
     for _ in range(3):
         exchanges = follow(checkout, COMMITTED, count_fsyncs=True)[1].begun.values()
-        calls = [exchange for exchange in exchanges if exchange.label.startswith("Actions/")]
+        calls = [exchange for exchange in exchanges if exchange.label.startswith(_OF_AN_ACTION)]
         counts.append((len(calls), sum(call.fsyncs > 0 for call in calls)))
     total, durable = min(counts)
     expect("the calls that wait for an fsync", durable, 1)

@@ -26,7 +26,7 @@ _UNFINISHED = ["ACTIVE", "DELEGATED", "PRE_COMMITTED", "COMMITTING", "ROLLING_BA
 
 def forget_own_settings() -> None:
     """A developer's settings must reach no server, and the runner's modules no service."""
-    for name in list(os.environ):
+    for name in os.environ.keys() - {"ACCEDE_TEST_CHECKOUT"}:
         if name.startswith(("ACCEDE_", "PG")) or name == "PYTHONPATH":
             del os.environ[name]
     # Otherwise the Python service would compile its libraries at each restart, for seconds.
@@ -60,7 +60,8 @@ class Coordinator:
     """Signs its calls to the URLs below `callbacks`."""
 
     def __init__(self, processes: Processes, name: str, callbacks: str) -> None:
-        self._address = f"127.0.0.1:{processes.port()}"
+        self.port = processes.port()
+        self._address = f"127.0.0.1:{self.port}"
         self.url = f"http://{self._address}"
         self.secret = "whsec_" + base64.b64encode(os.urandom(32)).decode()
         credentials = processes.home / f"{name}.toml"
@@ -109,8 +110,7 @@ class Coordinator:
 def start_proxy(
     processes: Processes, name: str, coordinator: Coordinator, database: str, mode: str
 ) -> int:
-    """Prepares the database for the mode, and returns the proxy's port."""
-    coordinator.accede("schema", "create", database)
+    """Adds what the mode needs to a database with Accede's tables. Returns the proxy's port."""
     if mode == "at":
         coordinator.accede("schema", "capture", database)
     port, probes = processes.port(), f"127.0.0.1:{processes.port()}"

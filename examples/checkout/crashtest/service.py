@@ -17,6 +17,11 @@ from .servers import EXAMPLE
 _START_SECONDS = 120
 
 
+def has_agent(language: str) -> bool:
+    """Whether the service runs an agent, and so needs no proxy and gets no HTTP callbacks."""
+    return language == "rust"
+
+
 def build(language: str, folder: Path) -> None:
     command = [str(EXAMPLE / language / "build"), str(folder)]
     subprocess.run(command, check=True, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)

@@ -7,9 +7,11 @@ import unittest
 from dataclasses import replace
 
 from .books import Order, Row, Traces, disagreement
+from .postgres_relay import label
 from .provider import Payment, Provider
 from .report import Report
 from .server import Request
+from .sessions import Session
 
 _ORDER = Order("order-1", "tea", 4200, "test")
 _CAPTURED = Payment("pay_1", "order-1", 4200, "captured")
@@ -67,7 +69,30 @@ class Ledger(unittest.TestCase):
         assert len(self.provider.refusals) == 2
 
 
+class Labels(unittest.TestCase):
+    def test_a_commit_has_one_label_on_new_and_used_connections(self) -> None:
+        commit = "EXECUTE record(1); COMMIT"
+        assert label(commit) == "COMMIT"
+        assert label(f"PREPARE record AS INSERT INTO undo_log VALUES ($1); {commit}") == "COMMIT"
+
+    def test_an_order_to_confirm_is_matched_with_its_report(self) -> None:
+        session, branch = Session(), "09 4d00000000000000 1002"
+        session.of_service(bytes.fromhex("120b 11 0100000000000000 1a00"))
+        order = session.of_coordinator(bytes.fromhex(f"3a0f {branch} 2003 2801"))
+        assert order.begins is not None
+        assert (order.begins.label, order.key) == ("confirm", ("000000000000004d", 2))
+        assert session.of_service(bytes.fromhex(f"420b {branch}")).key == order.key
+
+
 class Reports(unittest.TestCase):
+    def test_an_inapplicable_scenario_neither_passes_nor_fails(self) -> None:
+        report = Report("at", ["one", "two"], ["rust"])
+        report.columns[0].run("one", lambda: None)
+        report.columns[0].inapplicable.add("two")
+        assert report.all_passed()
+        assert "not applicable" in report.text()
+        assert "1 of 1 passed" in report.text()
+
     def test_a_scenario_that_has_not_run_fails_the_report(self) -> None:
         report = Report("at", ["one", "two"], ["go"])
         report.columns[0].run("one", lambda: None)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-import json
+import re
 import threading
 import time
 from collections import Counter
@@ -10,9 +10,13 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Literal, Protocol
 
+from .books import Order
 from .server import Request
 
 Peer = Literal["database", "coordinator", "provider", "callback"]
+
+BEGIN = "Transactions/Begin"
+_UUID = re.compile(rb"[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}")
 
 
 @dataclass
@@ -22,7 +26,13 @@ class Exchange:
     peer: Peer
     label: str
     request: Request | None = None
-    """Absent for the database."""
+    """Present for HTTP."""
+    subject: bytes | None = None
+    """Where to look for the order. Absent if only the current order causes such exchanges."""
+    local_transaction: object = None
+    """Tells an agent's concurrent local transactions apart."""
+    xid: str = ""
+    """The transaction that it has begun."""
     response: bytes = b""
     is_step: bool = True
     """Whether its effect outlasts the service, unlike a read or an uncommitted write."""
@@ -63,11 +73,12 @@ class Watch:
     A position would not do: a new connection adds statements, and callbacks run concurrently.
     """
 
-    def __init__(self, order: str, victim: Victim, kill: Kill | None, delay: float) -> None:
-        self._order, self._victim, self._kill, self._delay = order, victim, kill, delay
+    def __init__(self, order: Order, victim: Victim, kill: Kill | None, delay: float) -> None:
+        self._victim, self._kill, self._delay = victim, kill, delay
+        self._marks = {order.id.encode(), order.product.encode()}
         self._lock = threading.Lock()
         self._counts: Counter[str] = Counter()
-        self._last_write = ""
+        self._last_writes: dict[object, str] = {}
         self._is_armed = True
         self.xid = ""
         self.begun: dict[str, Exchange] = {}
@@ -87,10 +98,18 @@ class Watch:
             self._strike(self._kill, forward)
             raise ConnectionError(str(self._kill))
         forward()
-        if name == "coordinator Transactions/Begin":
-            self.xid = f"{int(json.loads(exchange.response)['xid']):016x}"
         if name:
+            self._learn_marks(exchange)
             self.ended.add(name)
+
+    def _learn_marks(self, exchange: Exchange) -> None:
+        """Later exchanges may mention only the order's transaction, or its message."""
+        with self._lock:
+            if exchange.xid and not self.xid:
+                self.xid, number = exchange.xid, int(exchange.xid, 16)
+                self._marks |= {self.xid.encode(), b"%d" % number, number.to_bytes(8, "big")}
+            elif exchange.label == "INSERT accede_outbox":
+                self._marks.update(_UUID.findall(exchange.subject or b""))
 
     def _strike(self, kill: Kill, forward: Forward) -> None:
         self.is_delaying = kill.moment == "late"
@@ -113,9 +132,9 @@ class Watch:
                 return None
             name = f"{exchange.peer} {exchange.label}"
             if exchange.is_write:
-                self._last_write = exchange.label
-            elif exchange.peer == "database" and self._last_write:
-                name += f" following {self._last_write}"
+                self._last_writes[exchange.local_transaction] = exchange.label
+            elif exchange.peer == "database" and exchange.local_transaction in self._last_writes:
+                name += f" following {self._last_writes[exchange.local_transaction]}"
             self._counts[name] += 1
             if self._counts[name] > 1:
                 name += f" #{self._counts[name]}"
@@ -124,8 +143,4 @@ class Watch:
 
     def _concerns_order(self, exchange: Exchange) -> bool:
         # Earlier orders still get their callbacks, which call the provider.
-        if exchange.request is None or exchange.peer == "coordinator":
-            return True
-        return any(
-            mark and mark.encode() in exchange.request.body for mark in (self._order, self.xid)
-        )
+        return exchange.subject is None or any(mark in exchange.subject for mark in self._marks)
