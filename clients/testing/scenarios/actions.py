@@ -21,7 +21,7 @@ from world import World
 PAY, HURRY = ["act", "pay", 1], ["act", "hurry", 1]
 
 
-def _ends(world: World, ending: str, handlers: str) -> None:
+def ends(world: World, ending: str, handlers: str) -> None:
     same((world.ending(), world.provider.handlers()), (ending, handlers.split()))
     world.provider.events.clear()
 
@@ -38,7 +38,7 @@ def a_commit_confirms_with_the_same_key_input_and_result(world: World) -> None:
 @scenario
 def a_commit_calls_nothing_without_a_confirm(world: World) -> None:
     same(world.run(transaction(["act", "book", 1])), ["done"])
-    _ends(world, "COMMITTED", "run")
+    ends(world, "COMMITTED", "run")
 
 
 @scenario
@@ -71,10 +71,10 @@ def input_and_result_arrive_up_to_their_limits(world: World) -> None:
 @scenario
 def input_or_result_beyond_its_limit_rolls_back(world: World) -> None:
     same(world.run(transaction(catch(["act", "pay", "x" * 65_535]))), ["ActionError", REQUESTED])
-    _ends(world, "ROLLED_BACK", "")
+    ends(world, "ROLLED_BACK", "")
     world.provider.reactions["run"] = lambda event: "y" * 16_383
     same(world.run(transaction(PAY)), ["ActionError"])
-    _ends(world, "ROLLED_BACK", "run cancel")
+    ends(world, "ROLLED_BACK", "run cancel")
 
 
 @scenario
@@ -87,7 +87,7 @@ def an_action_outside_a_transaction_does_not_run(world: World) -> None:
 def an_action_that_the_coordinator_refuses_does_not_run(world: World) -> None:
     world.network.refuse("Actions/Add")
     same(world.run(transaction(catch(PAY))), ["ActionError", REQUESTED])
-    _ends(world, "ROLLED_BACK", "")
+    ends(world, "ROLLED_BACK", "")
 
 
 @scenario
@@ -95,7 +95,7 @@ def lost_responses_add_the_action_once(world: World) -> None:
     world.network.lose_next_response("Actions/Add")
     world.network.lose_next_response("Actions/End")
     same(world.run(transaction(PAY)), ["done"])
-    _ends(world, "COMMITTED", "run confirm")
+    ends(world, "COMMITTED", "run confirm")
 
 
 @scenario
@@ -132,7 +132,7 @@ def a_late_run_is_canceled_again(world: World) -> None:
 @scenario
 def a_late_run_that_fails_is_canceled_again(world: World) -> None:
     same(_outlast_the_cancel(world, 500), ["failed"])
-    _ends(world, "ROLLED_BACK", "cancel run cancel")
+    ends(world, "ROLLED_BACK", "cancel run cancel")
 
 
 @scenario
@@ -147,30 +147,30 @@ def a_confirm_that_fails_is_retried(world: World) -> None:
     outcomes: list[str | int] = ["done", 500]
     world.provider.reactions["confirm"] = lambda event: outcomes.pop()
     same(world.run(transaction(PAY)), ["done"])
-    _ends(world, "COMMITTED", "run confirm confirm")
+    ends(world, "COMMITTED", "run confirm confirm")
 
 
 @scenario
 def an_action_in_a_called_service_follows_the_decision(world: World) -> None:
     same(world.run(transaction(call(world.own_url, PAY))), [])
-    _ends(world, "COMMITTED", "run confirm")
+    ends(world, "COMMITTED", "run confirm")
     same(world.run(transaction(call(world.own_url, PAY), FAIL)), ["failed"])
-    _ends(world, "ROLLED_BACK", "run cancel")
+    ends(world, "ROLLED_BACK", "run cancel")
     world.provider.reactions["run"] = lambda event: 500
     same(world.run(transaction(call(world.own_url, catch(PAY)))), ["failed"])
-    _ends(world, "ROLLED_BACK", "run cancel")
+    ends(world, "ROLLED_BACK", "run cancel")
 
 
 @scenario
 def retry_does_not_repeat_an_action(world: World) -> None:
     same(world.run(transaction(catch(retry(PAY, conflict_once(world)))))[-1], REQUESTED)
-    _ends(world, "ROLLED_BACK", "run cancel")
+    ends(world, "ROLLED_BACK", "run cancel")
 
 
 @scenario
 def retry_repeats_a_whole_transaction_only_if_its_action_is_canceled(world: World) -> None:
     world.run(retry(transaction(PAY), conflict_once(world)))
-    _ends(world, "COMMITTED", "run confirm")
+    ends(world, "COMMITTED", "run confirm")
     same(world.run(retry(transaction(PAY, conflict_once(world)))), ["done", "done"])
     world.ending(world.provider.events[0].xid)
     world.ending()

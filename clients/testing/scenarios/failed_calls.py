@@ -24,7 +24,7 @@ from world import Step, World
 _UNAVAILABLE, _NOT_FOUND = ["respond", 503], ["respond", 404]
 
 
-def _retried(world: World, *first_attempt: Step) -> tuple[str, set[str]]:
+def retried(world: World, *first_attempt: Step) -> tuple[str, set[str]]:
     """Calls through a transport that hides a 5xx, and whose second attempt writes `b`."""
 
     def transport(headers: Mapping[str, str], body: bytes) -> int:
@@ -47,14 +47,14 @@ def a_5xx_after_a_write_rolls_back_beneath_a_retrying_transport(world: World) ->
         call(world.own_url, A),
     ]
     for write in writes:
-        same((write, _retried(world, write, _UNAVAILABLE)), (write, ("ROLLED_BACK", set())))
+        same((write, retried(world, write, _UNAVAILABLE)), (write, ("ROLLED_BACK", set())))
 
 
 @scenario
 def a_5xx_without_a_write_can_be_retried(world: World) -> None:
     read, miss = ["count", "a"], ["add", "nobody", 1]
     attempt = read, miss, call(world.own_url, read), local(A), FAIL
-    same(_retried(world, *attempt), ("COMMITTED", {"a", "b"}))
+    same(retried(world, *attempt), ("COMMITTED", {"a", "b"}))
 
 
 @scenario

@@ -39,11 +39,7 @@ def _is_busy(world: World, step: Step) -> Step:
 
 
 def _revoke_first(world: World) -> Step:
-    def revoke() -> None:
-        lock = world.network.responses("Locks/Take")[0]["lock"]
-        world.decide_to_roll_back(f"{int(lock):016x}")
-
-    return world.meanwhile(revoke)
+    return world.meanwhile(lambda: world.decide_to_roll_back(world.first_lock()))
 
 
 @scenario

@@ -9,7 +9,7 @@ import re
 import sys
 import tempfile
 import traceback
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import ExitStack
 from pathlib import Path
 
@@ -38,19 +38,50 @@ def play(world: World, scenarios: Mapping[str, Callable[[World], None]], only: s
         sys.exit(f"no scenario's name matches {only!r}")
     failures = 0
     for name, scenario in chosen.items():
-        logged = len(world.servers.log("service"))
+        logged = world.servers.service_logs()
         try:
             world.reset()
             scenario(world)
         except Exception as error:
             failures += 1
             details = [traceback.format_exc(), getattr(error, "stderr", None) or ""]
-            log = world.servers.log("service")[logged:][-3000:]
-            print(f"FAILED {name}", *details, "The service's log:", log, sep="\n", flush=True)
+            for service, log in world.servers.service_logs().items():
+                details += [f"{service}.log:", log.removeprefix(logged[service])[-3000:]]
+            print(f"FAILED {name}", *details, sep="\n", flush=True)
             if failures == _MAX_FAILURES:
                 return failures
     print(f"{len(chosen) - failures} of {len(chosen)} scenarios passed")
     return failures
+
+
+def start(servers: Servers, command: Sequence[str], replicas: int) -> None:
+    try:
+        servers.start(command, replicas)
+    except Exception:
+        for log in servers.home.glob("*.log"):
+            print(f"{log.name}:", servers.log(log.stem)[-3000:], sep="\n")
+        raise
+
+
+def play_with_package(arguments: argparse.Namespace, home: Path, exits: ExitStack) -> int:
+    import_scenarios(arguments.mode)
+    servers = Servers(home, exits, arguments.mode, arguments.checks)
+    start(servers, arguments.command, replicas=2 if arguments.rush else 1)
+    scenarios = rush.LARGE if arguments.rush else SCENARIOS
+    return play(World(servers, arguments.async_hooks), scenarios, arguments.only)
+
+
+def play_with_rust(arguments: argparse.Namespace, home: Path, exits: ExitStack) -> int:
+    import_scenarios("at")
+    # Not at the top, because `released` removes some of these modules.
+    from rust import plan
+    from rust.stage import RustServers, RustWorld
+
+    servers = RustServers(home, exits, arguments.checks, arguments.rust)
+    start(servers, arguments.command, replicas=1)
+    world = RustWorld(servers)
+    scenarios = plan.with_package(world, arguments.grpc) if arguments.command else plan.alone(world)
+    return play(world, scenarios, arguments.only)
 
 
 def main() -> None:
@@ -60,21 +91,22 @@ def main() -> None:
     parser.add_argument("--checks", choices=["all", "warn"], default="all", help="ACCEDE_CHECKS")
     parser.add_argument("--rush", action="store_true", help="send 100 orders to two replicas")
     parser.add_argument("--async-hooks", action="store_true", help="hooks start as tasks")
+    parser.add_argument(
+        "--rust",
+        default=os.environ.get("ACCEDE_TEST_RUST_SERVICE"),
+        help="the Rust service, which plays alone or with the command's service",
+    )
+    parser.add_argument("--grpc", action="store_true", help="the command's service has gRPC too")
     parser.add_argument("command", nargs=argparse.REMAINDER, help="starts the service")
     arguments = parser.parse_args()
-    import_scenarios(arguments.mode)
+    if not arguments.command and not arguments.rust:
+        parser.error("give the command that starts a service, or --rust")
+    if arguments.rush and arguments.rust:
+        parser.error("--rush is only for the packages")
     with ExitStack() as exits:
         home = Path(exits.enter_context(tempfile.TemporaryDirectory(prefix="accede-scenarios-")))
-        servers = Servers(home, exits, arguments.mode, arguments.checks)
-        try:
-            servers.start(arguments.command, replicas=2 if arguments.rush else 1)
-        except Exception:
-            for log in home.glob("*.log"):
-                print(f"{log.name}:", servers.log(log.stem)[-3000:], sep="\n")
-            raise
-        scenarios = rush.LARGE if arguments.rush else SCENARIOS
-        world = World(servers, arguments.async_hooks)
-        sys.exit(1 if play(world, scenarios, arguments.only) else 0)
+        failures = (play_with_rust if arguments.rust else play_with_package)(arguments, home, exits)
+        sys.exit(1 if failures else 0)
 
 
 if __name__ == "__main__":

@@ -15,7 +15,7 @@ from world import Step, World
 _TAKE = retry(["add", "ann", -1])
 
 
-def _place_all(world: World, count: int, place: Callable[[int], None]) -> None:
+def place_all(world: World, count: int, place: Callable[[int], None]) -> None:
     """Each order takes from one account, and saves its number as an entry."""
     with ThreadPoolExecutor(count) as threads:
         list(threads.map(place, range(count)))
@@ -53,7 +53,7 @@ def _with_keys(count: int, world: World) -> None:
         order = keyed(unique(), _TAKE, payment, _save(number))
         same(web.post(_replica(world, number), json.dumps([order]).encode()).result(), ["first"])
 
-    _place_all(world, count, place)
+    place_all(world, count, place)
     same(served, ["0"])
 
 
@@ -66,7 +66,7 @@ def _called_twice(count: int, world: World) -> None:
         _run(_replica(world, number + 1), _save(number), {"x-accede-xid": xid})
         world.commit(xid)
 
-    _place_all(world, count, place)
+    place_all(world, count, place)
 
 
 def _crossing(count: int, world: World) -> None:
@@ -76,7 +76,7 @@ def _crossing(count: int, world: World) -> None:
         order = transaction(_save(number), call(_replica(world, number + 1), _TAKE))
         _run(_replica(world, number), order)
 
-    _place_all(world, count, place)
+    place_all(world, count, place)
 
 
 def _scenarios(count: int) -> dict[str, Callable[[World], None]]:

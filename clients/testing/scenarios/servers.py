@@ -31,6 +31,8 @@ class Servers:
         self._port = self._processes.port
         self._members = {f"127.0.0.1:{self._port()}": self._port() for _ in range(3)}
         self.coordinators = [f"http://127.0.0.1:{port}" for port in self._members.values()]
+        self.grpc_urls: dict[str, str] = {}
+        """By the name of each service. Only some services listen there."""
 
     def start(self, command: Sequence[str], replicas: int) -> None:
         secret = "whsec_" + base64.b64encode(self.secret).decode()
@@ -40,23 +42,27 @@ class Servers:
         # lib/pq demands 1,000 SCRAM iterations, which are slow in an unoptimized proxy. A large
         # rush needs dozens of logins at once, so it uses the superuser, who needs no password.
         role = "postgres" if replicas > 1 else "app"
-        owner = self._create_database(role)
+        self._owner = self._create_database(role)
         until("a leader", self._leader)
+        if command:
+            self._start_behind_proxy(command, role, secret)
+
+    def _start_behind_proxy(self, command: Sequence[str], role: str, secret: str) -> None:
         port, http = self._port(), self._port()
         listen = ["--listen", f"127.0.0.1:{port}", "--http-listen", f"127.0.0.1:{http}"]
         flags = ["--mode", self.mode, *listen]
         if self.mode == "held":
             flags += ["--reads", "wait"]
-        self._start("proxy", [self._daemon, "proxy", owner, *flags])
+        self._start("proxy", [self._daemon, "proxy", self._owner, *flags])
         until("the proxy", lambda: web.get(f"http://127.0.0.1:{http}/readyz") == 200)
-        database = urlsplit(owner)._replace(netloc=f"{role}:secret@127.0.0.1:{port}").geturl()
+        database = urlsplit(self._owner)._replace(netloc=f"{role}:secret@127.0.0.1:{port}")
         settings = {
-            "DATABASE_URL": database,
+            "DATABASE_URL": database.geturl(),
             "WEBHOOK_SECRET": secret,
             "PROVIDER_URL": self.provider.url,
         }
         # The relays would slow a large rush down.
-        if replicas == 1:
+        if len(self.replicas) == 1:
             settings["ACCEDE_COORDINATOR"] = ",".join(map(self.network.to, self.coordinators))
         for name, url in zip(["service", "replica"], self.replicas, strict=False):
             self._start_service(name, url, command, settings)
@@ -79,6 +85,9 @@ class Servers:
     def log(self, name: str) -> str:
         return self._processes.log(name)
 
+    def service_logs(self) -> dict[str, str]:
+        return {name: self.log(name) for name in self.grpc_urls}
+
     def _start_service(
         self, name: str, url: str, command: Sequence[str], settings: Mapping[str, str]
     ) -> None:
@@ -87,7 +96,11 @@ class Servers:
                 raise RuntimeError(f"the {name} has exited")
             return web.get(f"{url}/health") == 200
 
-        self._start(name, command, {**settings, "PORT": str(urlsplit(url).port)})
+        if name not in self.grpc_urls:
+            self.grpc_urls[name] = f"grpc://127.0.0.1:{self._port()}"
+        urls = {"PORT": url, "GRPC_PORT": self.grpc_urls[name]}
+        ports = {setting: str(urlsplit(it).port) for setting, it in urls.items()}
+        self._start(name, command, {**settings, **ports})
         until(f"the {name}", is_serving, 240)
 
     def _leader(self) -> str | None:

@@ -274,7 +274,7 @@ def a_repeated_message_is_a_duplicate_if_its_first_transaction_commits(world: Wo
     same(world.entries(), {"a"})
 
 
-def _top_up_beside_a_rollback(world: World, step: Step) -> list[str]:
+def top_up_beside_a_rollback(world: World, step: Step) -> list[str]:
     xid = world.begin()
     same(world.call(xid, ["add", "ann", -30]).status, 200)
     top_up = threads.submit(world.run, step)
@@ -286,17 +286,17 @@ def _top_up_beside_a_rollback(world: World, step: Step) -> list[str]:
 @scenario
 def an_ordinary_write_does_not_make_a_rollback_stuck(world: World) -> None:
     expected = ["150"] if world.is_held else ["40001", "100"]
-    same(_top_up_beside_a_rollback(world, ["add", "ann", 50]), expected)
+    same(top_up_beside_a_rollback(world, ["add", "ann", 50]), expected)
 
 
 @scenario
 def retry_repeats_an_ordinary_write(world: World) -> None:
-    same(_top_up_beside_a_rollback(world, retry(["add", "ann", 50])), ["150"])
+    same(top_up_beside_a_rollback(world, retry(["add", "ann", 50])), ["150"])
 
 
 @scenario
 def retry_repeats_a_branch(world: World) -> None:
-    same(_top_up_beside_a_rollback(world, transaction(retry(["add", "ann", 50]))), ["150"])
+    same(top_up_beside_a_rollback(world, transaction(retry(["add", "ann", 50]))), ["150"])
 
 
 @scenario

@@ -34,7 +34,7 @@ class World:
         return 204
 
     def send(self, steps: list[Step], headers: Mapping[str, str] | None = None) -> web.Response:
-        return web.post(self.own_url, json.dumps(steps).encode(), headers)
+        return web.post(f"{self.servers.service}/run", json.dumps(steps).encode(), headers)
 
     def run(self, *steps: Step) -> list[str]:
         """Runs steps in a request without an XID, and returns the notes and the error."""
@@ -109,7 +109,7 @@ class World:
 
     def ending(self, xid: str | None = None, seconds: float = 60) -> str:
         """Waits for COMMITTED or ROLLED_BACK, by default of the service's latest transaction."""
-        number = int(xid, 16) if xid else self.network.responses("Transactions/Begin")[-1]["xid"]
+        number = int(xid, 16) if xid else self._latest_xid()
         url = f"{self.servers.coordinators[0]}/accede.v1.Transactions/GetOutcome"
 
         def final_status() -> str | None:
@@ -118,6 +118,13 @@ class World:
             return status if status in ("COMMITTED", "ROLLED_BACK") else None
 
         return until("the end of the transaction", final_status, seconds)
+
+    def _latest_xid(self) -> int:
+        return int(self.network.responses("Transactions/Begin")[-1]["xid"])
+
+    def first_lock(self) -> str:
+        """The XID of the first lock that this scenario has taken."""
+        return f"{int(self.network.responses('Locks/Take')[0]['lock']):016x}"
 
     def entries(self) -> set[str]:
         """The entries that remain once no branch is undecided."""

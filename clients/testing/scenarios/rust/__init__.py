@@ -1,0 +1,1 @@
+"""Plays the scenarios with the Rust service of tests/scenarios."""

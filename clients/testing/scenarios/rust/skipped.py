@@ -1,0 +1,52 @@
+"""The shared scenarios that cannot occur in Rust. A name that matches none fails the run."""
+
+from __future__ import annotations
+
+_BY_REASON = {
+    "Orders for actions and steps arrive on the agent's session. There is no endpoint to call.": [
+        "callbacks: each direction runs its handler",
+        "callbacks: a callback that is not provably the coordinators runs nothing",
+        "callbacks: a callback without a handler runs nothing",
+        "callbacks: a replay is refused",
+        "callbacks: a handlers error decides the status",
+        "callbacks: a step that ends after its rollback is canceled again unless it refused",
+        "callbacks: a step runs only while its transaction is known to be active",
+    ],
+    "Requests share one ordered stream. It can break, but cannot lose a single response.": [
+        "actions: lost responses add the action once",
+        "keys: lost responses run the request once",
+        "sagas: a lost response does not repeat the saga",
+    ],
+    "An action has no timeout of its own and no second cancel. Its cancel must fail a late try.": [
+        "actions: a late run is canceled again",
+        "actions: a late run that fails is canceled again",
+        "actions: a late run whose end is not reported is canceled again",
+    ],
+    "A lock has no term and no renewals of its own. It lasts as long as its client's lease.": [
+        "locks: a lock is renewed while another waits for longer than its term",
+        "locks: a lock whose renewals get no response is lost",
+    ],
+    "Neither axum nor sqlx has commit hooks.": [
+        "table: the framework hook runs in an ordinary request",
+    ],
+}
+
+SKIPPED = {name: reason for reason, names in _BY_REASON.items() for name in names}
+
+# These expect what only ACCEDE_SAFETY=1 promises. slips.py has the outcomes without it.
+NEEDS_THE_LEVEL = {
+    "table: the rows are restored when the error arrives",
+    "table: an open write inside a SELECT prevents the commit",
+    "table: a failed inner transaction prevents the commit",
+    "table: a lost response prevents the commit",
+    "table: a call that has lost its context cannot write",
+    "table: a short stream is held until it has written",
+    "table: a long stream cannot write and does not look complete",
+    "failed calls: a 5xx after a write rolls back beneath a retrying transport",
+    "failed calls: a 5xx after a write becomes 424 unless the coordinator knows",
+    "failed calls: a caught failure of a local commit prevents the global one",
+    "failed calls: retry does not repeat a call that may have written",
+    "actions: retry does not repeat an action",
+    "actions: an action in a called service follows the decision",
+    "keys: a rollback frees the key",
+}
