@@ -6,6 +6,7 @@
 #   suite DIR:TARGET [ARGUMENT…]      a test executable; TARGET is lib, a binary name or a test name
 #   demo_run ARGUMENT…                a run of the shop's demo
 #   client_run SCRIPT [ARGUMENT…]     a script in clients/, run beside a database, a proxy and coordinators
+#   rust_scenarios PARTNER [OPTION…]  the packages' scenarios, with the Rust service alone or with a package's
 #   checkout_run ARGUMENT…            a run of the crash test in examples/checkout
 #   chart_run SUITE                   a suite of tests/kubernetes
 #   task NAME COMMAND…                anything else
@@ -216,13 +217,18 @@ area_packages() {
     # Go costs the least, because the first step has compiled its dependencies.
     client_run testing/released "$last_release" go
     for language in java node python; do slow client_run testing/released "$last_release" "$language"; done
+    rust_scenarios alone
+    version='that slip without the level' rust_scenarios alone --checks warn --only ^slips:
+    version='without the level' slow rust_scenarios alone --checks warn --only '^(?!slips:)'
+    version='with go' rust_scenarios go
+    for language in java node python; do version="with $language" slow rust_scenarios "$language"; done
     # The scenarios in the other mode, and rushes that must end within their transactions' timeout.
     for language in java go node python; do slow alone client_run "$language/test" --scenarios; done
     slow client_run node/test --slow
     slow client_run python/test -m slow
     suite clients/rust:hooks
     # The other two take longer to build and to restart. The packages' tests still compile them.
-    not_in_ci checkout_run --language={python,go}
+    not_in_ci checkout_run --language={python,go,rust}
     for mode in at held; do slow checkout_run --mode "$mode" --all-kills; done
     for project in $(clients/python/suites --list); do slow client_run python/suites "$project"; done
     slow demo_run --polyglot

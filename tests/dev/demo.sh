@@ -46,8 +46,9 @@ checkout_demo() {
     local argument arguments=()
     for argument in "$@"; do [ "$argument" = --checkout ] || arguments+=("$argument"); done
     if [[ " $* " =~ \ (--help|-h)\  ]] ||
-        { need_checkout "$@" && cargo build "${workspace[@]}" --bin=accede >&2; }; then
-        ACCEDE_TEST_DAEMON=$target/debug/accede exec examples/checkout/run "${arguments[@]}"
+        { need_checkout "$@" && cargo build "${workspace[@]}" --bin={accede,checkout-example} >&2; }; then
+        ACCEDE_TEST_DAEMON=$target/debug/accede ACCEDE_TEST_CHECKOUT=$target/debug/checkout-example \
+            exec examples/checkout/run "${arguments[@]}"
     fi
     build_failed "$(option mode "$@")" postgres "$@"
 }

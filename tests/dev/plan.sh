@@ -117,7 +117,11 @@ demo_run() {
 
 client_run() { task "$*" clients/testing/with-proxy "clients/$1" "${@:2}"; }
 
-checkout_run() { task "checkout ${*#--}" examples/checkout/run "$@"; }
+rust_scenarios() {
+    builds=accede-scenarios task "scenarios in Rust" clients/testing/with-proxy clients/testing/scenarios/rust/play "$@"
+}
+
+checkout_run() { builds=checkout-example task "checkout ${*#--}" examples/checkout/run "$@"; }
 
 chart_run() { task "$1" tests/kubernetes/run "$1"; }
 

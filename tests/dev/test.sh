@@ -155,6 +155,7 @@ run_steps() {
     all_passed || return 0
     find_executables
     export ACCEDE_TEST_DAEMON=$target/debug/accede ACCEDE_TEST_PROOF=$logs/proof
+    export ACCEDE_TEST_CHECKOUT=$target/debug/checkout-example
     # The unit tests of macros link the standard library dynamically.
     LD_LIBRARY_PATH=$(rustc --print target-libdir)${LD_LIBRARY_PATH:+:$LD_LIBRARY_PATH}
     export LD_LIBRARY_PATH
