@@ -388,3 +388,10 @@ const _: () = assert!(
 const _: () = assert!(MIN_ARCHIVE_BYTES <= ARCHIVE_BYTES);
 // Whatever fits in the smallest segment must also fit in a row of a store.
 const _: () = assert!(MIN_SEGMENT_BYTES <= accede_log::rows::limits::ENTRY_BYTES as u64);
+
+/// The first pause before an action is added again, if its transaction's begin has not arrived. It
+/// doubles each time.
+pub(crate) const BEGIN_PAUSE: Duration = Duration::from_millis(8);
+
+/// The longest such pause. Together they last as long as a branch waits for the begin.
+pub(crate) const LAST_BEGIN_PAUSE: Duration = Duration::from_millis(1024);

@@ -9,7 +9,6 @@ from pathlib import Path
 from typing import Any
 
 import web
-from processes import until
 from servers import Servers
 from world import Step, World
 
@@ -52,18 +51,10 @@ class RustWorld(World):
         servers = self.servers
         servers.service = servers.urls[caller]
         servers.replicas = [servers.service]
-        # Rust does not wait for its begin, and the coordinator refuses a package's action that
-        # arrives first. Branches wait for the begin instead.
-        self.can_overtake_begin = (caller, callee) == (RUST, PACKAGE)
         self._callee = f"{servers.urls[callee]}/run"
         self.own_url = servers.grpc_urls[callee] if over_grpc else self._callee
 
     def call(self, xid: str, *steps: Step) -> web.Response:
-        if self.can_overtake_begin:
-            until(
-                "the begin",
-                lambda: any(int(it["xid"]) == int(xid, 16) for it in self._transactions()),
-            )
         return web.post(self._callee, json.dumps(steps).encode(), {"x-accede-xid": xid})
 
     def _transactions(self, **filters: object) -> list[dict[str, Any]]:

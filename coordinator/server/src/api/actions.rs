@@ -5,11 +5,18 @@ use std::sync::Arc;
 use accede_core::{ActionEnd, Command, EndAction, Rejection, Reply, State, Timestamp};
 use accede_proto::v1::{
     AddActionRequest, AddedAction, EndActionRequest, EndedAction, actions_server::Actions,
+    refusal::Code,
 };
+use tokio::time::sleep;
 use tonic::{Request, Response, Status};
 
 use super::refused;
-use crate::{context::ServerContext, pipeline::reply_to::ReplyTo, wire::convert::actions};
+use crate::{
+    context::ServerContext,
+    limits::{BEGIN_PAUSE, LAST_BEGIN_PAUSE},
+    pipeline::reply_to::ReplyTo,
+    wire::convert::actions,
+};
 
 /// The `Actions` service.
 pub(crate) struct ActionsService(pub(crate) Arc<ServerContext>);
@@ -28,8 +35,20 @@ impl Actions for ActionsService {
             Reply::Registered { branch, .. } => Ok(AddedAction { branch: branch.0 }),
             other => Err(other),
         };
-        let added = context.execute_with(Command::AddAction(add), about, take);
-        added.await.map(Response::new).map_err(refused)
+        // A Rust caller does not wait for its begin, so a called service's action can arrive first.
+        let mut pause = BEGIN_PAUSE;
+        loop {
+            match context
+                .execute_with(Command::AddAction(add.clone()), about, take)
+                .await
+            {
+                Err(refusal) if refusal.code() == Code::NotBegun && pause <= LAST_BEGIN_PAUSE => {
+                    sleep(pause).await;
+                    pause *= 2;
+                }
+                added => return added.map(Response::new).map_err(refused),
+            }
+        }
     }
 
     async fn end(
