@@ -5,8 +5,8 @@ use std::{collections::BTreeSet, ops::ControlFlow};
 
 use bytes::Bytes;
 use sqlparser::ast::{
-    AssignmentTarget, BinaryOperator, Expr, FunctionArg, FunctionArgExpr, FunctionArguments, Ident,
-    SelectItem, TableFactor, Update, visit_expressions,
+    Assignment, AssignmentTarget, BinaryOperator, Expr, FunctionArg, FunctionArgExpr,
+    FunctionArguments, Ident, SelectItem, TableFactor, Update, visit_expressions,
 };
 
 use super::{
@@ -105,6 +105,9 @@ pub struct Deltas {
     /// Pairs of parameter numbers whose values must be equal for the UPDATE to count as a pure
     /// decrement, as in `SET c = c - ?1 WHERE c >= ?2`.
     pub equal: Vec<(usize, usize)>,
+    /// The UPDATE adds to columns, and at most sets others to the current time, whatever its condition
+    /// reads. So it cannot write back a value that the application has read.
+    pub is_relative: bool,
 }
 
 /// Finds the columns that an UPDATE only increments or decrements. A condition `c >= e` does not
@@ -113,7 +116,26 @@ pub struct Deltas {
 /// that their values can be compared later.
 pub fn deltas(update: &Update, identifier: fn(&Ident) -> String) -> Deltas {
     let reader = DeltaReader { identifier };
-    reader.read(update).unwrap_or_default()
+    let mut values = update
+        .assignments
+        .iter()
+        .filter(|it| !is_clock(&it.value))
+        .peekable();
+    Deltas {
+        is_relative: values.peek().is_some() && values.all(|it| reader.change(it).is_some()),
+        ..reader.read(update).unwrap_or_default()
+    }
+}
+
+fn is_clock(value: &Expr) -> bool {
+    const CLOCKS: [&str; 5] = [
+        "now",
+        "current_timestamp",
+        "localtimestamp",
+        "clock_timestamp",
+        "utc_timestamp",
+    ];
+    matches!(value, Expr::Function(call) if CLOCKS.contains(&&*call.name.to_string().to_lowercase()))
 }
 
 struct DeltaReader {
@@ -124,33 +146,35 @@ struct DeltaReader {
 type Changed = (String, Option<String>);
 
 impl DeltaReader {
-    fn read(&self, update: &Update) -> Option<Deltas> {
-        let mut changed: Vec<Changed> = Vec::new();
-        for assignment in &update.assignments {
-            let AssignmentTarget::ColumnName(target) = &assignment.target else {
-                return None;
-            };
-            let [part] = &target.0[..] else {
-                return None;
-            };
-            let Expr::BinaryOp {
-                left,
-                op: op @ (BinaryOperator::Plus | BinaryOperator::Minus),
-                right,
-            } = &assignment.value
-            else {
-                return None;
-            };
-            let column = part.as_ident().map(self.identifier);
-            if column.is_none()
-                || self.column_of(left) != column
-                || !self.columns_of(right).is_empty()
-            {
-                return None;
-            }
-            let taken = (*op == BinaryOperator::Minus).then(|| right.to_string());
-            changed.extend(column.map(|column| (column, taken)));
+    /// Reads an assignment that increments or decrements its column.
+    fn change(&self, assignment: &Assignment) -> Option<Changed> {
+        let AssignmentTarget::ColumnName(target) = &assignment.target else {
+            return None;
+        };
+        let [part] = &target.0[..] else {
+            return None;
+        };
+        let Expr::BinaryOp {
+            left,
+            op: op @ (BinaryOperator::Plus | BinaryOperator::Minus),
+            right,
+        } = &assignment.value
+        else {
+            return None;
+        };
+        let column = part.as_ident().map(self.identifier)?;
+        if self.column_of(left)? != column || !self.columns_of(right).is_empty() {
+            return None;
         }
+        Some((
+            column,
+            (*op == BinaryOperator::Minus).then(|| right.to_string()),
+        ))
+    }
+
+    fn read(&self, update: &Update) -> Option<Deltas> {
+        let changes = update.assignments.iter().map(|it| self.change(it));
+        let changed: Vec<Changed> = changes.collect::<Option<_>>()?;
         let mut seen = BTreeSet::new();
         for item in update.returning.iter().flatten() {
             match item {
@@ -181,6 +205,7 @@ impl DeltaReader {
         Some(Deltas {
             columns: changed.into_iter().map(|(column, _)| column).collect(),
             equal,
+            is_relative: true,
         })
     }
 

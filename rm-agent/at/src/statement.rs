@@ -112,6 +112,8 @@ pub struct WriteStatement {
     /// The columns that an UPDATE assigns, if it only increments or decrements all of them.
     /// Otherwise empty.
     pub deltas: Vec<String>,
+    /// See [`Deltas::is_relative`](crate::escrow::Deltas::is_relative).
+    pub is_relative: bool,
     /// Whether the statement is an INSERT with ON CONFLICT DO UPDATE.
     pub updates_on_conflict: bool,
     pub expected: Expected,

@@ -204,6 +204,7 @@ impl Reader<'_> {
             reference,
             assigned: Vec::new(),
             deltas: Vec::new(),
+            is_relative: false,
             updates_on_conflict: false,
             expected,
             uses,

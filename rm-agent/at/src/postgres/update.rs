@@ -44,13 +44,15 @@ impl Reader<'_> {
         {
             wildcard_sources.extend(row_sources(from)?);
         }
+        let deltas = escrow::deltas(update, identifier);
         Ok(Analysis::Write(Box::new(WriteStatement {
             kind: WriteKind::Update,
             aliased: has_alias(&update.table.relation),
             table,
             reference,
             assigned: assigned_columns(&update.assignments)?,
-            deltas: escrow::deltas(update, identifier).columns,
+            deltas: deltas.columns,
+            is_relative: deltas.is_relative,
             updates_on_conflict: false,
             expected: Expected::of_condition(update.selection.as_ref()),
             uses,

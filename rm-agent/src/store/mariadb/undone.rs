@@ -188,7 +188,7 @@ impl Dependence {
                         Some(OnConflict::Update(_) | OnConflict::Replace(_))
                     )
                 }
-                WriteKind::Update => write.deltas.columns.is_empty(),
+                WriteKind::Update => !write.deltas.is_relative,
                 WriteKind::Delete => true,
             },
         }

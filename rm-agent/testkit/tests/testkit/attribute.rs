@@ -23,8 +23,8 @@ use tower::ServiceExt as _;
 
 type Result<T = ()> = std::result::Result<T, BoxError>;
 
-const TABLE: &str = "CREATE TABLE stock (id int PRIMARY KEY, n int)";
-const ADD: &str = "UPDATE stock SET n = n + 1 WHERE id = 1";
+const TABLE: &str = "CREATE TABLE stock (id int PRIMARY KEY, n int, at timestamptz)";
+const ADD: &str = "UPDATE stock SET n = n + 1, at = now() WHERE id = 1 AND n < 1000";
 const COUNT: &str = "SELECT n FROM stock WHERE id = 1";
 
 #[derive(Clone)]
@@ -56,6 +56,8 @@ impl Shop {
 
     #[global_transaction(client = self.client)]
     async fn order(&self, is_declined: bool) -> sqlx::Result<()> {
+        // The write does not build on this read, so another order's undo cannot make it stale.
+        self.count().await?;
         retry(|| self.add()).await?;
         self.count().await?;
         match is_declined {

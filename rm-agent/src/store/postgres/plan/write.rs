@@ -100,7 +100,7 @@ impl Planning<'_> {
             reads,
             assigns: match write.kind {
                 WriteKind::Insert => write.updates_on_conflict,
-                WriteKind::Update => write.deltas.is_empty(),
+                WriteKind::Update => !write.is_relative,
                 WriteKind::Delete => true,
             },
             keeps_key,
