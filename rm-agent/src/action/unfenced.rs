@@ -41,6 +41,12 @@ impl Unfenced {
     pub fn branch(&self) -> u32 {
         self.key.branch
     }
+
+    /// The XID and the branch number as one idempotency key, for the system that the handlers call.
+    #[must_use]
+    pub fn key(&self) -> String {
+        format!("{}-{}", self.xid(), self.branch())
+    }
 }
 
 pub(crate) struct UnfencedEngine;

@@ -26,13 +26,13 @@ struct Provider {
 impl Provider {
     #[tcc(resource = "card.charge", confirm = capture, cancel = void)]
     async fn charge(&self, call: &mut Unfenced, order: Order) -> Result<String> {
-        let fields = json!({"reference": key(call), "order": order.id, "cents": order.cents});
+        let fields = json!({"reference": call.key(), "order": order.id, "cents": order.cents});
         let payment = self.post("/authorize", fields).await?;
         Ok(serde_json::from_value(payment["id"].clone())?)
     }
 
     async fn capture(&self, call: &mut Unfenced, _: Order) -> Result<()> {
-        let fields = json!({"reference": key(call)});
+        let fields = json!({"reference": call.key()});
         self.post("/capture", fields).await.map(drop)
     }
 
@@ -42,7 +42,7 @@ impl Provider {
         if let Err(error) = self.charge(call, order).await {
             ensure!(status(&error) == StatusCode::PAYMENT_REQUIRED, error);
         }
-        let fields = json!({"reference": key(call)});
+        let fields = json!({"reference": call.key()});
         self.post("/void", fields).await.map(drop)
     }
 
@@ -58,11 +58,6 @@ impl Provider {
         ensure!(response.status() != 402, StatusCode::PAYMENT_REQUIRED);
         Ok(response.error_for_status()?.json().await?)
     }
-}
-
-/// Identifies a charge in all three of its handlers.
-fn key(call: &Unfenced) -> String {
-    format!("{}-{}", call.xid(), call.branch())
 }
 
 #[derive(Clone)]
