@@ -69,15 +69,15 @@ pub enum Error {
     /// The pool accepts writes only inside a global transaction, but none is active in this task.
     /// Nothing was written. This is a bug in the application, so a retry does not help.
     ///
-    /// Remedy: Propagate the XID: cover the route with `IncomingXidLayer`, add `OutgoingXidLayer`
-    /// or `OutgoingXidMiddleware` to the caller's HTTP client, and start tasks with
+    /// Remedy: Propagate the XID: cover the route with `IncomingXidLayer`, add
+    /// `StrictOutgoingXidMiddleware` or `StrictGrpcXid` to the caller's client, and start tasks with
     /// `spawn_in_transaction`. Wrap work that must never join a global transaction in `local`, or let
     /// `LocalIncomingXidLayer` do that for requests without an XID.
     #[error(
         "a write to {resource} was attempted without a global transaction, but its pool \
          requires one. Common causes: the route is not covered by IncomingXidLayer (in axum, \
-         routes added after `.layer(…)` are not); the caller's HTTP client has no \
-         OutgoingXidLayer or OutgoingXidMiddleware; the task was started with `tokio::spawn` \
+         routes added after `.layer(…)` are not); the caller's client has no \
+         StrictOutgoingXidMiddleware or StrictGrpcXid; the task was started with `tokio::spawn` \
          instead of `spawn_in_transaction`. Wrap work that must never join a global \
          transaction in `local`, or let LocalIncomingXidLayer do that for requests without an XID"
     )]

@@ -249,6 +249,10 @@ impl<A: Action> Callable<A::Arguments, A::Error, A::Output> for Bound<A> {
         arguments: A::Arguments,
     ) -> BoxFuture<'_, Result<A::Output, A::Error>> {
         Box::pin(async move {
+            let work = context.begin_work(format!("the action {:?}", self.action.resource()));
+            let work = work
+                .map_err(|reason| writes::late(&reason))?
+                .must_end(Slip::FailedAction);
             let binding = self.binding.get().ok_or_else(|| self.not_started())?;
             let payload = arguments::encode(A::VERSION, &arguments, self.action.resource())?;
             let call = Call {
@@ -257,8 +261,6 @@ impl<A: Action> Callable<A::Arguments, A::Error, A::Output> for Bound<A> {
                 registrar: &binding.registrar,
                 payload,
             };
-            let work = context.begin_work(format!("the action {:?}", self.action.resource()));
-            let work = work.map_err(writes::late)?.must_end(Slip::FailedAction);
             let output = binding.engine.begin(call, arguments).await;
             if output.is_ok() {
                 context.note_written(Written::Yes);

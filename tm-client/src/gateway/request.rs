@@ -11,7 +11,7 @@ use super::{TransactionLayer, refusal::Refusal};
 use crate::{GlobalTransaction, limits::MAX_RESULT_BYTES};
 
 pub(super) enum Admitted {
-    New(Request<Body>, Open),
+    New(Request<Body>, Box<Open>),
     Repeat(Response<Body>),
 }
 
@@ -33,7 +33,10 @@ impl TransactionLayer {
                 transaction: self.client.begin(self.options.clone()).await?,
                 digest: None,
             };
-            return Ok(Admitted::New(Request::from_parts(head, body), open));
+            return Ok(Admitted::New(
+                Request::from_parts(head, body),
+                Box::new(open),
+            ));
         };
         let (body, _) = whole(body).await.ok_or(Refusal::RequestBody)?;
         let caller = self.caller.as_ref().map(|caller| caller(&head));
@@ -47,10 +50,10 @@ impl TransactionLayer {
                 let request = Request::from_parts(head, Body::new(Full::new(body)));
                 Ok(Admitted::New(
                     request,
-                    Open {
+                    Box::new(Open {
                         transaction,
                         digest: Some(digest),
-                    },
+                    }),
                 ))
             }
             State::Done => Answer::from_kept(&claim.result)

@@ -41,8 +41,10 @@ pub(super) struct End {
     pub(super) may_repeat: bool,
 }
 
-/// Also returns the result of an earlier request with the function's key.
-pub(super) fn enter(call: &Call) -> Boxed<'_, Result<(Entered, Option<Vec<u8>>), Error>> {
+/// The JSON that an earlier request with the function's key has stored.
+type FirstResult = Option<Vec<u8>>;
+
+pub(super) fn enter(call: &Call) -> Boxed<'_, Result<(Entered, FirstResult), Error>> {
     Box::pin(async move {
         let key = call.key.as_ref().map_err(Error::clone)?;
         let entered = begin_or_join(call).await?;

@@ -6,7 +6,6 @@ import json
 import threading
 from collections.abc import Callable
 
-import actions
 import failed_calls
 import rush
 import table
@@ -30,8 +29,6 @@ from vocabulary import (
     unique,
 )
 from world import Step, World
-
-from rust.stage import RustWorld
 
 INSTEAD: dict[str, Callable[[World], None]] = {}
 
@@ -163,14 +160,6 @@ def a_failed_local_commit_is_reported_to_the_caller(world: World) -> None:
     same(world.entries(), set())
 
 
-# Weaker than the original, whose statement writes nothing. Only a write counts as a retry.
-@instead_of("failed calls: a conflict may be retried by hand")
-def a_write_may_be_retried_by_hand(world: World) -> None:
-    conflict_once(world)
-    write = ["sql", "INSERT INTO entry SELECT 'a' FROM conflict_once()"]
-    same((world.run(transaction(catch(write), write)), world.entries()), (["40001"], {"a"}))
-
-
 @instead_of("actions: a commit confirms with the same key input and result")
 def a_confirm_gets_the_key_and_the_input_but_no_result(world: World) -> None:
     value = {"z": [1, 0.1 + 0.2, None], "a": "\0\u4e16\U0001f600"}
@@ -178,20 +167,6 @@ def a_confirm_gets_the_key_and_the_input_but_no_result(world: World) -> None:
     world.ending()
     run, confirm = world.provider.events
     same((run.input, confirm), (value, Event("confirm", run.key, value, None, {})))
-
-
-@instead_of("actions: an action in a called service follows the decision")
-def an_action_in_a_called_service_follows_once_the_begin_has_arrived(world: World) -> None:
-    assert isinstance(world, RustWorld)
-    # Weaker than the original if Rust calls a package, because this write waits for the begin.
-    first: list[Step] = [["add", "ann", 1]] if world.can_overtake_begin else []
-    same(world.run(transaction(*first, call(world.own_url, _PAY))), [])
-    actions.ends(world, "COMMITTED", "run confirm")
-    same(world.run(transaction(*first, call(world.own_url, _PAY), FAIL)), ["failed"])
-    actions.ends(world, "ROLLED_BACK", "run cancel")
-    world.provider.reactions["run"] = lambda event: 500
-    same(world.run(transaction(*first, call(world.own_url, catch(_PAY)))), ["failed"])
-    actions.ends(world, "ROLLED_BACK", "run cancel")
 
 
 @instead_of("actions: a rollback cancels in reverse order and undoes the rows")
@@ -213,7 +188,7 @@ def input_arrives_up_to_its_limit_and_a_result_has_none(world: World) -> None:
 @instead_of("actions: input or result beyond its limit rolls back")
 def input_beyond_its_limit_rolls_back(world: World) -> None:
     too_large = ["act", "pay", "x" * (_MAX_INPUT + 1)]
-    same(world.run(transaction(too_large)), ["ActionError"])
+    same(world.run(transaction(catch(too_large))), ["ActionError", REQUESTED])
     same((world.ending(), world.provider.events), ("ROLLED_BACK", []))
 
 
@@ -244,6 +219,9 @@ def only_the_attribute_repeats_a_whole_transaction(world: World) -> None:
     same(world.run(["transaction_with_retries", [_PAY, conflict_once(world)]]), ["done", "done"])
     same(world.ending(), "COMMITTED")
     same(world.provider.handlers(), ["run", "cancel", "run", "confirm"])
+    # Only Rust tells its caller of a conflict, so this call is not one to replay with a package.
+    called = call(f"{world.servers.service}/run", conflict_once(world))
+    same((world.run(["transaction_with_retries", [A, called]]), world.entries()), ([], {"a"}))
 
 
 # A function that joins a transaction claims no key, so only the database knows of that key.

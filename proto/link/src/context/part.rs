@@ -177,7 +177,7 @@ impl Work {
 
 impl Drop for Work {
     fn drop(&mut self) {
-        self.leave("was canceled");
+        self.leave("did not complete");
     }
 }
 

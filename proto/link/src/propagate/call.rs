@@ -134,6 +134,9 @@ impl Call {
             }
             return self.work.end();
         };
+        if marks.contains_key(headers::CONFLICT_HEADER) {
+            context.note_slip(Slip::UnretriedConflict, format!("{name} met a conflict"));
+        }
         let is_allowed = on_error == OnError::Allow && !marks.contains_key(ROLLBACK_ONLY_HEADER);
         if on_error == OnError::Slip {
             if self.may_write || safety::is_on() {

@@ -20,6 +20,9 @@ pub const JOINED_HEADER: &str = "x-accede-joined";
 /// In a response: 1 if the request has written, and 0 if it certainly has not.
 pub const WRITTEN_HEADER: &str = "x-accede-written";
 
+/// Marks an error response after a conflict, which a new global transaction may not meet.
+pub(super) const CONFLICT_HEADER: &str = "x-accede-conflict";
+
 /// Is `none` in a request that may have lost its transaction, and so must not pass for an ordinary one.
 pub const CONTEXT_HEADER: &str = "x-accede-context";
 

@@ -17,7 +17,7 @@ pub enum Refusal {
     #[error(
         "this service requires a transaction, and the request has no header {XID_HEADER}; \
          nothing was done. Usual causes: the caller's client has no layer that sends it \
-         (OutgoingXidLayer, OutgoingXidMiddleware); the call was made in a task started with \
+         (StrictOutgoingXidMiddleware, StrictGrpcXid); the call was made in a task started with \
          `tokio::spawn` instead of `spawn_in_transaction`; or the call was made outside any \
          transaction"
     )]

@@ -46,6 +46,8 @@ struct State {
     is_single: bool,
     /// Present from the first statement that writes or locks.
     work: Option<Work>,
+    /// The application has run a statement in it. The pool's own local transactions have none.
+    has_statement: bool,
     has_written: bool,
     failed_write: Option<String>,
     failed_read: Option<String>,
@@ -68,7 +70,7 @@ impl State {
     fn begin_work(&mut self) -> Result<(), Error> {
         if let (Some(context), None) = (self.context, &self.work) {
             let work = context.begin_work("a local transaction that writes");
-            self.work = Some(work.map_err(late)?);
+            self.work = Some(work.map_err(|reason| late(&reason))?);
         }
         Ok(())
     }
@@ -104,8 +106,8 @@ impl State {
 }
 
 /// The error for work that begins after its function or request has ended.
-pub(crate) fn late(reason: String) -> Error {
-    let (part, advice) = reason.rsplit_once("; ").unwrap_or((&reason, ""));
+pub(crate) fn late(reason: &str) -> Error {
+    let (part, advice) = reason.rsplit_once("; ").unwrap_or((reason, ""));
     Error::Statement {
         part: part.to_owned(),
         advice: advice.to_owned(),
@@ -143,6 +145,7 @@ impl Writes {
             began_in: context::waiting_xid(),
             is_single,
             work: None,
+            has_statement: false,
             has_written: false,
             failed_write: None,
             failed_read: None,
@@ -261,7 +264,7 @@ impl Running {
         let Some(state) = &self.writes.0 else { return };
         let mut state = state.lock();
         if is_first {
-            self.had_written = state.has_written;
+            (self.had_written, state.has_statement) = (state.has_written, true);
         }
         let Some(error) = error else {
             state.has_written |= self.may_write;
@@ -287,7 +290,9 @@ impl Running {
             None => {
                 state.failed_read = None;
                 match state.context {
-                    Some(context) if may_write => context.note_conflict(None),
+                    Some(context) if may_write || state.has_statement => {
+                        context.note_conflict(None)
+                    }
                     Some(_) => {}
                     None => attempt::note(|attempt| attempt.has_effect |= may_write),
                 }
