@@ -11,6 +11,7 @@ import java.sql.ResultSet;
 import java.sql.SQLException;
 import java.util.List;
 import java.util.UUID;
+import java.util.concurrent.Executors;
 import java.util.stream.Stream;
 import org.junit.jupiter.api.AfterEach;
 import org.junit.jupiter.api.Tag;
@@ -128,7 +129,7 @@ class BypassTest {
                 run("COMMIT");
             });
         }
-        Support.ACCEDE.transaction("leaks", () -> XidContext.carry(() -> tryWrites(target))).run();
+        Support.outlivingRollback(Executors.callable(() -> tryWrites(target))).call();
         assertEquals(String.valueOf(2 * beginnings.size()), run(COUNT));
     }
 

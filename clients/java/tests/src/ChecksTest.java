@@ -5,7 +5,6 @@ import accede.Action;
 import accede.Actions;
 import accede.Checks;
 import accede.Key;
-import accede.Xid;
 import accede.XidContext;
 import accede.XidHttpClient;
 import java.net.URI;
@@ -15,7 +14,6 @@ import java.net.http.HttpResponse.BodyHandlers;
 import java.sql.SQLException;
 import java.util.ArrayList;
 import java.util.List;
-import java.util.concurrent.Callable;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.FutureTask;
 import java.util.concurrent.atomic.AtomicBoolean;
@@ -124,14 +122,6 @@ class ChecksTest {
         for (Object failed : List.of(task, CompletableFuture.failedFuture(Support.SOLD_OUT))) {
             Support.assertRolledBack("had failed", () -> ACCEDE.transaction("failed", () -> failed));
         }
-    }
-
-    @Test
-    void taskMustNotOutliveABorrowedTransaction() throws Exception {
-        Xid borrowed = Support.begin();
-        Callable<Xid> begin = () -> ACCEDE.transaction("next", Support::xid);
-        assertEquals(!Support.CHECKS, borrowed.equals(XidContext.with(borrowed, () -> XidContext.carry(begin)).call()));
-        ACCEDE.commit(borrowed);
     }
 
     @Test

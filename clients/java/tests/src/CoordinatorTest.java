@@ -349,7 +349,10 @@ class CoordinatorTest {
             var ran = new CountDownLatch(1);
             Runnable register = () -> XidContext.afterCommit(ran::countDown);
             var accede = losing("GetOutcome", () -> !hasWarned.get()).build();
-            accede.transaction("leaks", () -> XidContext.carry(register)).run();
+            Xid xid = Support.begin();
+            // The block takes its client from the enclosing transaction.
+            accede.transaction("lends its client", () -> XidContext.with(xid, register::run));
+            accede.commit(xid);
             ran.await();
         } finally {
             log.setFilter(null);

@@ -42,6 +42,11 @@ final class Customers implements AutoCloseable {
         return required("ACCEDE_TEST_PROXY_URL");
     }
 
+    static String proxyUrl() {
+        var proxy = proxy();
+        return proxy.getUrl() + "&user=" + proxy.getUser() + "&password=" + proxy.getPassword();
+    }
+
     static PGSimpleDataSource required(String variable) {
         var proxy = driver(variable);
         proxy.setOptions("-c accede.xid=required");

@@ -258,7 +258,7 @@ class DataSourceTest {
     }
 
     @Test
-    void finishedScopeReadsButCannotWriteEvenWithoutRequired() throws Exception {
+    void taskReadsButCannotWriteAfterARollbackEvenWithoutRequired() throws Exception {
         var source = new XidDataSource(Customers.driver("ACCEDE_TEST_PROXY_URL"));
         try (var rows = new Customers(1, true); var connection = source.getConnection()) {
             Callable<Void> work = () -> {
@@ -266,7 +266,7 @@ class DataSourceTest {
                 Support.assertSqlState("0A000", () -> rows.insert(connection, "late"));
                 return null;
             };
-            Support.ACCEDE.transaction("leaks", () -> XidContext.carry(work)).call();
+            Support.outlivingRollback(work).call();
             rows.expect();
         }
     }

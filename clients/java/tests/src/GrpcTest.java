@@ -4,7 +4,6 @@ import static org.junit.jupiter.api.Assertions.assertTrue;
 
 import accede.Actions;
 import accede.Outcome;
-import accede.StrictCall;
 import accede.Xid;
 import accede.XidClientInterceptor;
 import accede.XidContext;
@@ -38,10 +37,12 @@ import java.io.InputStream;
 import java.net.InetSocketAddress;
 import java.nio.charset.StandardCharsets;
 import java.sql.SQLException;
+import java.util.List;
 import java.util.Scanner;
 import java.util.concurrent.Callable;
-import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CountDownLatch;
+import java.util.concurrent.Future;
+import java.util.concurrent.LinkedBlockingQueue;
 import java.util.concurrent.atomic.AtomicInteger;
 import org.junit.jupiter.api.AfterEach;
 import org.junit.jupiter.api.Tag;
@@ -187,14 +188,23 @@ class GrpcTest {
     }
 
     @Test
-    void localByDefaultEndsWithItsCall() throws Exception {
-        var later = new CompletableFuture<Callable<Boolean>>();
+    void lateCallIsOrdinaryAfterTheCommitOrWithoutAnXid() throws Exception {
+        var tasks = new LinkedBlockingQueue<Callable<String>>();
         serve(new XidServerInterceptor().localByDefault(), (name, response) -> {
-            later.complete(XidContext.carry(() -> !StrictCall.headers("GET").isEmpty()));
-            respond(response, "ok");
+            rows.insert(name);
+            if (!name.endsWith("-late")) {
+                tasks.add(XidContext.carry(() -> call(STRICT, name + "-late")));
+            }
+            respond(response, String.valueOf(Support.xid()));
         });
         call(new XidClientInterceptor(), "ordinary");
-        Support.await("the call's tasks have no context", later.get());
+        assertEquals("null", tasks.take().call());
+        Future<String> late = Support.ACCEDE.transaction("calls", () -> {
+            call(STRICT, "kept");
+            return List.of(Support.startUntilItWaits(tasks.take()));
+        }).get(0);
+        assertEquals("null", late.get());
+        rows.expect("ordinary", "ordinary-late", "kept", "kept-late");
     }
 
     @Test

@@ -154,20 +154,6 @@ class HeldModeTest {
     }
 
     @Test
-    void finishedScopeReadsButCannotWrite() throws Exception {
-        try (var rows = Customers.held(1, true)) {
-            Support.ACCEDE.transaction("leaks", () -> {
-                rows.insert("kept");
-                return XidContext.carry(() -> {
-                    Support.assertSqlState("25006", () -> rows.insert("late"));
-                    assertEquals(1, count(rows));
-                    return null;
-                });
-            }).call();
-        }
-    }
-
-    @Test
     void retryKeepsTheConflictThatHasRolledTheTransactionBack() throws Exception {
         try (var rows = Customers.held(1, true); var connection = rows.source.getConnection()) {
             var error = assertThrows(SQLException.class, () -> commit(() -> {

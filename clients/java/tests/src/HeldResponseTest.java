@@ -12,6 +12,7 @@ import accede.XidContext;
 import accede.XidFilter;
 import accede.XidHttpClient;
 import jakarta.servlet.AsyncContext;
+import jakarta.servlet.AsyncListener;
 import jakarta.servlet.DispatcherType;
 import jakarta.servlet.ServletException;
 import jakarta.servlet.http.HttpServlet;
@@ -19,6 +20,7 @@ import jakarta.servlet.http.HttpServletRequest;
 import jakarta.servlet.http.HttpServletResponse;
 import java.io.IOException;
 import java.io.StringReader;
+import java.lang.reflect.Proxy;
 import java.net.URI;
 import java.net.http.HttpClient;
 import java.net.http.HttpRequest;
@@ -30,6 +32,8 @@ import java.util.Optional;
 import java.util.concurrent.Callable;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CountDownLatch;
+import java.util.concurrent.Executors;
+import java.util.concurrent.Future;
 import java.util.stream.Stream;
 import org.junit.jupiter.api.AfterAll;
 import org.junit.jupiter.api.AfterEach;
@@ -256,16 +260,17 @@ class HeldResponseTest {
             response.getWriter().print(inner.call());
             later.complete(XidContext.carry(inner));
         }).body());
-        assertNotEquals(xid, later.get().call());
+        Future<Xid> begun = Support.startUntilItWaits(later.get());
+        Support.ACCEDE.commit(xid);
+        assertNotEquals(xid, begun.get());
     }
 
     @ParameterizedTest
     @ValueSource(booleans = {true, false})
-    void localByDefaultEndsWithItsRequest(boolean isAsync) throws Exception {
-        var later = new CompletableFuture<Callable<Boolean>>();
-        Callable<Boolean> isLost = () -> !StrictCall.headers("GET").isEmpty();
+    void localByDefaultOutlivesItsRequest(boolean isAsync) throws Exception {
+        var later = new CompletableFuture<Callable<Object>>();
         handler = (request, response) -> {
-            later.complete(XidContext.carry(isLost));
+            later.complete(XidContext.carry(Executors.callable(unchecked(() -> rows.insert("late")))));
             if (!isAsync) {
                 rows.insert("in time");
                 return;
@@ -277,8 +282,26 @@ class HeldResponseTest {
             }));
         };
         CLIENT.send(HttpRequest.newBuilder(CONTAINER.url("/strict/")).build(), BodyHandlers.discarding());
-        rows.expect("in time");
-        Support.await("the request's tasks have no context", later.get());
+        later.get().call();
+        rows.expect("in time", "late");
+    }
+
+    @Test
+    void listenerThatPrecedesTheResponseDoesNotWaitForTheDecision() throws Exception {
+        var hasRead = new CompletableFuture<Boolean>();
+        var listener = (AsyncListener) Proxy.newProxyInstance(getClass().getClassLoader(),
+                new Class<?>[] {AsyncListener.class}, (self, method, arguments) -> {
+                    try (var connection = rows.source.getConnection()) {
+                        return hasRead.complete(connection.createStatement().execute("SELECT FROM customer"));
+                    }
+                });
+        post((request, response) -> {
+            AsyncContext async = request.startAsync();
+            async.addListener(listener);
+            async.complete();
+        });
+        assertTrue(hasRead.get());
+        assertEquals(Outcome.ACTIVE, Support.ACCEDE.outcome(xid));
     }
 
     @Test

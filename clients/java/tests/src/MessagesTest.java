@@ -12,7 +12,6 @@ import accede.Received;
 import accede.SignedRequest;
 import accede.VerificationException;
 import accede.Verifier;
-import accede.XidContext;
 import accede.XidDataSource;
 import com.sun.net.httpserver.HttpServer;
 import java.net.InetSocketAddress;
@@ -340,10 +339,9 @@ class MessagesTest {
     }
 
     @Test
-    void finishedScopeCannotPublish() throws Exception {
+    void taskCannotPublishAfterARollback() throws Exception {
         Callable<UUID> publish = () -> factory.fromTransaction(
                 session -> session.doReturningWork(connection -> Messages.publish(connection, Message.text("t", ""))));
-        fails(MessageException.class, "too late",
-                Support.ACCEDE.transaction("leaks", () -> XidContext.carry(publish))::call);
+        fails(MessageException.class, "too late", Support.outlivingRollback(publish)::call);
     }
 }

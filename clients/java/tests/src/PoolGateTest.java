@@ -5,8 +5,6 @@ import accede.Action;
 import accede.Xid;
 import accede.XidContext;
 import accede.XidDataSource;
-import com.alibaba.druid.pool.DruidDataSource;
-import com.zaxxer.hikari.HikariDataSource;
 import java.sql.Connection;
 import java.sql.SQLException;
 import java.time.Duration;
@@ -20,7 +18,6 @@ import java.util.concurrent.Future;
 import java.util.concurrent.atomic.AtomicInteger;
 import java.util.stream.Stream;
 import javax.sql.DataSource;
-import org.apache.commons.dbcp2.BasicDataSource;
 import org.junit.jupiter.api.AfterEach;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.params.ParameterizedTest;
@@ -39,47 +36,10 @@ class PoolGateTest {
     private record Order(Xid xid, Future<?> result) {
     }
 
-    private record Pool(DataSource source, Action<SQLException> closer) {
-    }
-
     @AfterEach
     void stop() {
         threads.shutdownNow();
         rows.close();
-    }
-
-    private static Pool open(String kind, String url) {
-        switch (kind) {
-            case "HikariCP" -> {
-                var pool = new HikariDataSource();
-                pool.setJdbcUrl(url);
-                pool.setMaximumPoolSize(SIZE);
-                return new Pool(pool, pool::close);
-            }
-            case "Tomcat JDBC" -> {
-                var pool = new org.apache.tomcat.jdbc.pool.DataSource();
-                pool.setUrl(url);
-                pool.setDriverClassName(url.contains("mariadb") ? "org.mariadb.jdbc.Driver" : "org.postgresql.Driver");
-                pool.setMaxActive(SIZE);
-                pool.setMaxIdle(SIZE);
-                pool.setMinIdle(0);
-                pool.setInitialSize(0);
-                return new Pool(pool, pool::close);
-            }
-            case "DBCP2" -> {
-                var pool = new BasicDataSource();
-                pool.setUrl(url);
-                pool.setMaxTotal(SIZE);
-                return new Pool(pool, pool::close);
-            }
-            default -> {
-                var pool = new DruidDataSource();
-                pool.setTestWhileIdle(false);
-                pool.setUrl(url);
-                pool.setMaxActive(SIZE);
-                return new Pool(pool, pool::close);
-            }
-        }
     }
 
     private static void run(DataSource source, String sql) throws SQLException {
@@ -117,7 +77,7 @@ class PoolGateTest {
     }
 
     private void rush(String kind, String url, String update) throws Exception {
-        Pool pool = open(kind, url);
+        TestPool pool = TestPool.open(kind, url, SIZE);
         // The wrappers of one pool share its gate.
         Action<Exception> take = () -> run(new XidDataSource(pool.source()), update);
         try (var source = new XidDataSource(pool.source())) {
@@ -130,7 +90,7 @@ class PoolGateTest {
                 return others;
             }));
         } finally {
-            pool.closer().run();
+            pool.close();
         }
     }
 
@@ -138,8 +98,7 @@ class PoolGateTest {
     @ValueSource(strings = {"HikariCP", "Tomcat JDBC", "DBCP2", "Druid"})
     void rushLeavesConnectionsForTheHolderAndForOtherRequests(String kind) throws Exception {
         XidContext.local(() -> rows.insert("hot"));
-        var proxy = Customers.proxy();
-        rush(kind, proxy.getUrl() + "&user=" + proxy.getUser() + "&password=" + proxy.getPassword(), lockRow);
+        rush(kind, Customers.proxyUrl(), lockRow);
         try (var items = new Items(Items.Driver.MARIADB, Items.PROXY, 1)) {
             items.directly("INSERT INTO item VALUES (1, '')");
             rush(kind, Items.Driver.MARIADB.url(Items.PROXY),

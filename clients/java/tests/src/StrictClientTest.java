@@ -1,7 +1,6 @@
 import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertThrows;
 
-import accede.XidContext;
 import accede.XidHttpClient;
 import java.io.IOException;
 import java.net.URI;
@@ -62,9 +61,8 @@ class StrictClientTest {
     }
 
     @Test
-    void callAfterTheEndIsRefused() {
-        var late = Support.ACCEDE.transaction("leaks",
-                () -> XidContext.carry(() -> STRICT.send(post("200"), BodyHandlers.discarding())));
+    void callAfterARollbackIsRefused() {
+        var late = Support.outlivingRollback(() -> STRICT.send(post("200"), BodyHandlers.discarding()));
         Support.assertContains("too late", assertThrows(IllegalStateException.class, late::call).getMessage());
     }
 

@@ -18,7 +18,10 @@ import java.util.ArrayList;
 import java.util.List;
 import java.util.Objects;
 import java.util.concurrent.Callable;
+import java.util.concurrent.Future;
+import java.util.concurrent.FutureTask;
 import java.util.concurrent.TimeUnit;
+import java.util.stream.Stream;
 import org.junit.jupiter.api.function.Executable;
 
 /** What the tests share. They use the library as a service would, and need clients/testing/with-proxy. */
@@ -67,12 +70,36 @@ final class Support {
         }
     }
 
+    /** Runs the task in a new thread, and returns once it waits for a decision. */
+    static <T> Future<T> startUntilItWaits(Callable<T> task) throws Exception {
+        var result = new FutureTask<>(task);
+        var thread = new Thread(result);
+        thread.start();
+        awaitWaiting(thread);
+        return result;
+    }
+
+    static void awaitWaiting(Thread thread) throws Exception {
+        await("the task waits for the decision", () -> {
+            assertTrue(thread.isAlive(), "the task has not waited for the decision");
+            return thread.getState() == Thread.State.WAITING && Stream.of(thread.getStackTrace())
+                    .anyMatch(frame -> frame.getClassName().equals("accede.LateWork"));
+        });
+    }
+
     /** Runs the action in a transaction that then rolls back. */
     static void rollBack(Action<Exception> action) {
         assertSame(SOLD_OUT, assertThrows(Exception.class, () -> ACCEDE.transaction("fails", () -> {
             action.run();
             throw SOLD_OUT;
         })));
+    }
+
+    /** Returns the task with the context of a transaction that has rolled back. */
+    static <T> Callable<T> outlivingRollback(Callable<T> task) {
+        var carried = new ArrayList<Callable<T>>();
+        rollBack(() -> carried.add(XidContext.carry(task)));
+        return carried.get(0);
     }
 
     /** Runs the action in a transaction, which must roll back although the action returns. Returns the detail. */

@@ -22,9 +22,11 @@ import java.net.ConnectException;
 import java.time.Duration;
 import java.util.ArrayList;
 import java.util.List;
+import java.util.Set;
 import java.util.concurrent.Callable;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CountDownLatch;
+import java.util.concurrent.Executors;
 import java.util.concurrent.FutureTask;
 import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.function.UnaryOperator;
@@ -54,6 +56,7 @@ import org.springframework.web.reactive.function.client.WebClient;
 import reactor.core.publisher.Mono;
 import reactor.core.scheduler.Schedulers;
 import shop.Customer;
+import shop.Desk;
 import shop.Orders;
 import shop.Shipping;
 import shop.Stock;
@@ -242,10 +245,47 @@ class StarterTest {
             return insert("late");
         }));
         release.countDown();
-        Support.assertSqlState("0A000", late::get);
+        late.get();
         assertNull(orders.later(Support::xid).get());
         XidContext.local(() -> orders.later(() -> insert("local")).get());
-        rows.expect("local");
+        rows.expect("late", "local");
+    }
+
+    /** Returns the task with the context of a request that has responded. */
+    private static <T> Callable<T> afterRequest(Xid xid, Callable<T> task) throws Exception {
+        var carried = new CompletableFuture<Callable<T>>();
+        app.getBean(Desk.class).next(() -> carried.complete(XidContext.carry(task)));
+        String url = "http://127.0.0.1:" + app.getEnvironment().getProperty("local.server.port") + "/desk";
+        RestClient.create().post().uri(url).header(Xid.HEADER, xid.toString()).retrieve().toBodilessEntity();
+        return carried.get();
+    }
+
+    @Test
+    void lateAsyncListenerIsOrdinaryAfterTheCommit() throws Exception {
+        Xid xid = Support.begin();
+        var thread = new CompletableFuture<Thread>();
+        var heardAtOnce = new CompletableFuture<List<String>>();
+        afterRequest(xid, Executors.callable(() -> app.publishEvent(new Orders.Shipped(() -> {
+            thread.complete(Thread.currentThread());
+            inLocalTransaction(() -> save("late", this::listen));
+            heardAtOnce.complete(List.copyOf(heard));
+        })))).call();
+        Support.awaitWaiting(thread.get());
+        Support.ACCEDE.commit(xid);
+        assertEquals(Set.of("local", "commit", "synchronization"), Set.copyOf(heardAtOnce.get()));
+        rows.expect("late");
+    }
+
+    @ParameterizedTest
+    @MethodSource("clients")
+    void lateCallIsOrdinaryAfterTheCommit(UnaryOperator<String> client) throws Exception {
+        Xid xid = Support.begin();
+        var late = new FutureTask<>(afterRequest(xid, () -> client.apply("200")));
+        var thread = new Thread(late);
+        thread.start();
+        Support.await("the call blocks", () -> thread.getState() != Thread.State.RUNNABLE);
+        Support.ACCEDE.commit(xid);
+        assertEquals("null", late.get());
     }
 
     private void listen() {

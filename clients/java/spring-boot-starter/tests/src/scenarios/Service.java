@@ -5,9 +5,11 @@ import java.util.Map;
 import java.util.stream.Stream;
 import org.springframework.boot.SpringApplication;
 import org.springframework.boot.autoconfigure.SpringBootApplication;
+import org.springframework.scheduling.annotation.EnableAsync;
 
 /** The service of clients/testing/scenarios. It has the starter on its class path, and only allows 404. */
 @SpringBootApplication(proxyBeanMethods = false)
+@EnableAsync
 public final class Service {
     /** What to exclude, because Spring Security is on the class path for other tests. */
     public static final String SECURITY = String.join(",", Stream.of("SecurityAutoConfiguration",
@@ -33,6 +35,7 @@ public final class Service {
                 "spring.datasource.password", login[1],
                 "accede.allowed-statuses", 404,
                 "spring.autoconfigure.exclude", SECURITY,
+                "spring.task.execution.pool.core-size", 50,
                 "spring.flyway.enabled", false,
                 "spring.liquibase.enabled", false));
         application.run("--accede.actions.url=http://127.0.0.1:${PORT}/accede",

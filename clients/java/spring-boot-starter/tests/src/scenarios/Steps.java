@@ -18,11 +18,14 @@ import java.time.Duration;
 import java.util.ArrayList;
 import java.util.List;
 import java.util.Map;
+import java.util.concurrent.CountDownLatch;
+import java.util.concurrent.Future;
 import java.util.concurrent.FutureTask;
 import javax.sql.DataSource;
 import org.springframework.boot.json.JsonParserFactory;
 import org.springframework.http.MediaType;
 import org.springframework.http.ResponseEntity;
+import org.springframework.http.client.SimpleClientHttpRequestFactory;
 import org.springframework.jdbc.core.ConnectionCallback;
 import org.springframework.jdbc.core.JdbcTemplate;
 import org.springframework.transaction.support.TransactionTemplate;
@@ -30,6 +33,7 @@ import org.springframework.web.bind.annotation.RequestBody;
 import org.springframework.web.bind.annotation.RequestMapping;
 import org.springframework.web.bind.annotation.RestController;
 import org.springframework.web.client.RestClient;
+import tools.jackson.databind.json.JsonMapper;
 
 /** The route that runs a scenario's steps. */
 @RestController
@@ -44,9 +48,13 @@ class Steps {
     private final TransactionTemplate local;
     private final RestClient client;
     private final Provider provider;
+    private final Background background;
+    /** No bean, so it is not hooked. */
+    private final RestClient plainClient =
+            RestClient.builder().requestFactory(new SimpleClientHttpRequestFactory()).build();
 
     Steps(Accede accede, Entries entries, DataSource source, TransactionTemplate local, RestClient.Builder client,
-            Provider provider) {
+            Provider provider, Background background) {
         this.accede = accede;
         this.entries = entries;
         this.source = source;
@@ -54,19 +62,30 @@ class Steps {
         this.local = local;
         this.client = client.build();
         this.provider = provider;
+        this.background = background;
     }
 
     @RequestMapping("/run")
     ResponseEntity<Map<String, ?>> run(@RequestBody byte[] body, HttpServletRequest request) {
-        var run = new Run(SignedRequest.of(request::getHeader, body));
+        return respond(SignedRequest.of(request::getHeader, body),
+                JsonParserFactory.getJsonParser().parseList(new String(body, StandardCharsets.UTF_8)));
+    }
+
+    private ResponseEntity<Map<String, ?>> respond(SignedRequest request, Object steps) {
+        var run = new Run(request);
         try {
-            run.all(JsonParserFactory.getJsonParser().parseList(new String(body, StandardCharsets.UTF_8)));
+            run.all(steps);
             return ResponseEntity.status(run.status).body(Map.of("notes", run.notes));
         } catch (Exception error) {
             return ResponseEntity.internalServerError().body(Map.of("notes", run.notes, "error", name(error)));
         } finally {
             run.commitPending();
         }
+    }
+
+    private void report(String url, Map<String, ?> body) {
+        // As bytes, because the runner cannot read a body without a length.
+        plainClient.post().uri(url).body(JsonMapper.shared().writeValueAsBytes(body)).retrieve().toBodilessEntity();
     }
 
     private static String name(Throwable error) {
@@ -130,6 +149,8 @@ class Steps {
                 case "local" -> XidContext.local(() -> all(first));
                 case "retry" -> XidContext.retry(() -> all(first));
                 case "catch" -> catching(first);
+                case "later" -> background.start(() -> later(id, step.get(2)));
+                case "after_block" -> afterBlock(Xid.parse(id), step.get(2));
                 case "lose" -> inBareThread(first);
                 default -> throw new AssertionError(step);
             }
@@ -188,6 +209,21 @@ class Steps {
             } catch (Exception error) {
                 notes.add(name(error));
             }
+        }
+
+        private void later(String url, Object steps) {
+            report(url, Map.of());
+            report(url, respond(request, steps).getBody());
+        }
+
+        private void afterBlock(Xid xid, Object steps) throws Exception {
+            var hasEnded = new CountDownLatch(1);
+            Future<?> task = XidContext.with(xid, () -> background.start(() -> {
+                hasEnded.await();
+                all(steps);
+            }));
+            hasEnded.countDown();
+            task.get();
         }
 
         private void inBareThread(Object steps) throws Exception {

@@ -7,6 +7,7 @@ import io.github.resilience4j.ratelimiter.annotation.RateLimiter;
 import java.util.List;
 import java.util.concurrent.Callable;
 import java.util.concurrent.CompletableFuture;
+import org.springframework.context.event.EventListener;
 import org.springframework.scheduling.annotation.Async;
 import org.springframework.stereotype.Service;
 import org.springframework.transaction.annotation.Transactional;
@@ -18,6 +19,10 @@ import org.springframework.transaction.event.TransactionalEventListener;
 public class Orders {
     /** An event, to which the listeners add what they have heard. */
     public record Placed(List<String> heard) {
+    }
+
+    /** An event, whose listener does the work in another thread. */
+    public record Shipped(Runnable work) {
     }
 
     /** Runs the action in a global and a local transaction. */
@@ -76,6 +81,12 @@ public class Orders {
 
     String skip(Throwable error) {
         return "skipped";
+    }
+
+    @Async
+    @EventListener
+    void shipped(Shipped event) {
+        event.work().run();
     }
 
     @TransactionalEventListener

@@ -183,15 +183,19 @@ public final class Accede {
 
     private <T, E extends Exception> T beginOrJoin(String name, Duration timeout, Owner<T, E> owner, Work<T, E> joined,
             Rerun rerun) throws E {
-        Scope outer = XidContext.scope();
+        Scope outer = XidContext.ownScope();
+        outer.late.ask();
         var running = new InnerTransaction(name);
         // A new transaction in a released stream would survive the rollback of the stream's caller.
         if (!outer.track(running) && !outer.isServingTransaction()) {
+            outer.late.prepareToBegin("the transaction \"" + name + "\"");
             long start = System.nanoTime();
             Xid xid = begin(name, timeout);
             var scope = Scope.of(xid, timeout.minusNanos(System.nanoTime() - start), this);
             return owner.run(rerun.follow(new Transaction(scope)));
         }
+        // The second half of a joined transaction must not become ordinary work after a commit.
+        Scope outerExempt = LateWork.swapExempt(outer);
         try {
             return joined.run();
         } catch (Throwable failure) {
@@ -199,6 +203,7 @@ public final class Accede {
                     "the inner transaction \"" + name + "\" failed: " + Transaction.describe(failure));
             throw failure;
         } finally {
+            LateWork.swapExempt(outerExempt);
             outer.untrack(running);
         }
     }

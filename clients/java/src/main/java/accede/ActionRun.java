@@ -11,7 +11,7 @@ final class ActionRun<I, R, E extends Exception> {
     private final DefinedAction<I, R, E> action;
     private final Accede client;
     private final String subject;
-    private final Scope scope = XidContext.scope();
+    private final Scope scope = XidContext.ownScope();
     /** No later than the moment from which the coordinator counts the action's timeout. */
     private final long beganAt = System.nanoTime();
     private Payload<I> input;

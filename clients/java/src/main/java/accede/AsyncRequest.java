@@ -77,9 +77,12 @@ final class AsyncRequest extends HttpServletRequestWrapper {
                             event.getSuppliedResponse(), event.getThrowable());
                 }
                 Scope outer = XidContext.swap(exchange.scope);
+                // The container may finish the response only after its listeners, so they cannot wait for the decision.
+                Scope outerExempt = LateWork.swapExempt(exchange.scope);
                 try {
                     return forward(method, arguments);
                 } finally {
+                    LateWork.swapExempt(outerExempt);
                     XidContext.swap(outer);
                 }
             }

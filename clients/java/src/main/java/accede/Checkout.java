@@ -65,23 +65,40 @@ final class Checkout implements PendingWork {
     Object execute(String sql, Statement statement, Call call) throws Throwable {
         Retry.noteUse(isInTransaction);
         noteUse();
+        Scope awaited = awaitScope();
         return locked(() -> {
             boolean allocatesKeys = proxy instanceof MySqlSession && keys.includes(sql, !proxy.isInTransaction());
-            Scope current = allocatesKeys ? Scope.LOCAL : XidContext.scope();
+            Scope current = allocatesKeys ? Scope.LOCAL : awaited;
             try {
                 join(current);
+                // The scope may have ended just now.
+                if (proxy.hasBeenTold(ProxySession.CLOSED) && !proxy.isInTransaction()) {
+                    current = current.late.await();
+                    join(current);
+                }
                 if (current.xid != null && !proxy.isProxied() && !isClosed()) {
                     return proxy.execute(sql, statement, () -> proxy.guard().execute(sql, statement, call));
                 }
                 return watch(sql, statement != null && proxy.isAutoCommit(), () -> proxy.execute(sql, statement, call));
             } catch (SQLException error) {
                 if (current.isClosed() && REFUSALS.contains(String.valueOf(error.getSQLState()))) {
-                    // A streaming response must not look complete, whatever handles this error.
-                    current.rollBackOnly("a write was refused, because the response had already been released");
+                    current.noteRefusal("a write");
+                    current.late.reportRefusal("write");
                 }
                 throw error;
             }
         });
+    }
+
+    /** Returns the scope of the thread's next statement. {@link LateWork} may first wait for its decision. */
+    Scope awaitScope() {
+        Scope own = XidContext.ownScope();
+        // An open local transaction may hold locks that the decision needs, and must not become ordinary halfway.
+        if (proxy.isInTransaction()) {
+            return own == scope ? own : own.late.effectiveScope();
+        }
+        own.late.ask();
+        return own.late.await();
     }
 
     /** Makes a call, and tells the scope of a conflict, of a commit, or that it is unknown whether there was one. */

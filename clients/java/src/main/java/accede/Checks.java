@@ -29,6 +29,11 @@ public final class Checks {
         return isOn;
     }
 
+    /** Returns the message for something that is refused only because the switch is on. */
+    public static String explain(String complaint) {
+        return complaint + " (ACCEDE_CHECKS=warn allows this)";
+    }
+
     /** Throws an {@link IllegalStateException} if the switch {@link #refuses}. */
     public static void trip(String check, String complaint) {
         if (refuses(check, complaint)) {

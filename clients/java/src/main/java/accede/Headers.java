@@ -38,10 +38,9 @@ final class Headers {
 
     static Map<String, String> writeStrict(Scope scope, boolean isSafeMethod) {
         if (scope.isClosed() && !isSafeMethod) {
-            // A streaming response must not look complete, whatever handles this error.
-            scope.rollBackOnly("a call was refused, because the response had already been released");
+            scope.noteRefusal("a call");
             throw new IllegalStateException("it is too late for a call in the global transaction " + scope.xid
-                    + ", because its code has returned or its request has responded; use afterCommit or local");
+                    + ", because " + scope.late.reportRefusal("call another service"));
         }
         return scope == Scope.NONE ? Map.of(CONTEXT, NO_CONTEXT) : write(scope);
     }

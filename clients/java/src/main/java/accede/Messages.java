@@ -84,12 +84,13 @@ public final class Messages {
             throw new MessageException("the connection is not in a transaction, so the message and your changes"
                     + " would not commit together; call setAutoCommit(false), or use your transaction's connection");
         }
-        Scope scope = XidContext.scope();
+        boolean canJoin = connection.isWrapperFor(Checkout.class);
+        Scope scope = canJoin ? connection.unwrap(Checkout.class).awaitScope() : XidContext.awaitScope();
         if (scope.isClosed()) {
             throw new MessageException("it is too late for a message in the global transaction " + scope.xid
-                    + ", because its code has returned or its request has responded; use afterCommit or local");
+                    + ", because " + scope.late.reportRefusal("write a message"));
         }
-        if (scope.xid != null && !connection.isWrapperFor(Checkout.class)) {
+        if (scope.xid != null && !canJoin) {
             throw new MessageException("this connection cannot join the global transaction " + scope.xid + ", so the"
                     + " message would not follow its decision; use an XidDataSource");
         }

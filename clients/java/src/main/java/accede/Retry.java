@@ -50,7 +50,8 @@ final class Retry {
         }
     }
 
-    static <T, E extends Exception> T run(Scope scope, Work<T, E> work) throws E {
+    static <T, E extends Exception> T run(Work<T, E> work) throws E {
+        Scope scope = XidContext.scope();
         long end = System.nanoTime() + scope.timeLeft().orElse(PATIENCE_WITHOUT_DEADLINE).toNanos();
         Exception previous = null;
         for (long longest = FIRST_PAUSE_NS;; longest = Math.min(2 * longest, LONGEST_PAUSE_NS)) {
@@ -60,6 +61,11 @@ final class Retry {
             try {
                 return work.run();
             } catch (Exception error) {
+                // Late work may have become ordinary during the attempt.
+                if (scope != XidContext.scope()) {
+                    scope = XidContext.scope();
+                    end = System.nanoTime() + PATIENCE_WITHOUT_DEADLINE.toNanos();
+                }
                 // In held mode, the previous conflict itself has rolled the transaction back.
                 if (previous != null && hasState(error, ROLLED_BACK)) {
                     error.addSuppressed(previous);

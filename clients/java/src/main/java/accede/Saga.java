@@ -22,11 +22,13 @@ final class Saga {
     }
 
     Results run() {
-        Scope scope = XidContext.scope();
+        Scope scope = XidContext.ownScope();
+        scope.late.ask();
         String subject = "the saga \"" + name + "\"";
         if (scope.isJoinable()) {
             return scope.runRequired(subject, () -> join(scope));
         }
+        scope.late.prepareToBegin(subject);
         EnclosingWrites.refuse(subject, System.nanoTime(), OrmSessions.all());
         return own();
     }

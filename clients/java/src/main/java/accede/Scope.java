@@ -24,11 +24,13 @@ final class Scope {
     final Xid xid;
     /** Null for the client that the environment describes. */
     final Accede client;
+    /** Whether it belongs to {@link XidContext#with}, whose end says nothing about the transaction. */
+    final boolean isBorrowed;
+    final LateWork late = new LateWork(this);
 
     /** On the clock of {@link System#nanoTime}, or null if it is unknown. */
     private final Long deadline;
     private final long beganAt = System.nanoTime();
-    private final boolean closesWhenFinished;
     private final Set<PendingWork> work = new LinkedHashSet<>();
     private final List<Hook> hooks = new ArrayList<>();
     private final List<Runnable> endListeners = new ArrayList<>();
@@ -45,21 +47,21 @@ final class Scope {
     private volatile boolean isRequestRunning;
     private volatile String rollBackReason;
 
-    private Scope(Xid xid, Duration timeLeft, Accede client, boolean closesWhenFinished) {
+    private Scope(Xid xid, Duration timeLeft, Accede client, boolean isBorrowed) {
         this.xid = xid;
         this.deadline = timeLeft == null ? null : Long.valueOf(System.nanoTime() + timeLeft.toNanos());
         this.client = client;
-        this.closesWhenFinished = closesWhenFinished;
+        this.isBorrowed = isBorrowed;
     }
 
     /** Returns the scope of a transaction that this process has begun. */
     static Scope of(Xid xid, Duration timeLeft, Accede client) {
-        return new Scope(xid, timeLeft, client, true);
+        return new Scope(xid, timeLeft, client, false);
     }
 
-    /** Returns the scope of a request. Without an XID, it is like {@link #LOCAL} until {@link #endRequest}. */
+    /** Returns the scope of a request. Without an XID, it is like {@link #LOCAL}. */
     static Scope ofRequest(Xid xid, Duration timeLeft, Accede client) {
-        var scope = new Scope(xid, timeLeft, client, true);
+        var scope = new Scope(xid, timeLeft, client, false);
         scope.isRequestRunning = true;
         return scope;
     }
@@ -70,9 +72,9 @@ final class Scope {
         return scope;
     }
 
-    /** Returns a scope for {@link XidContext#with}, which closes only under the switch of {@link Checks}. */
+    /** Returns a borrowed scope. Until the decision is known, it closes only under the switch of {@link Checks}. */
     static Scope borrowing(Xid xid, Accede client) {
-        return new Scope(xid, null, client, false);
+        return new Scope(xid, null, client, true);
     }
 
     Optional<Duration> timeLeft() {
@@ -91,16 +93,16 @@ final class Scope {
 
     /** Whether reads may wait for undecided writers. Inside a transaction, local ones would wait for their own XID. */
     boolean readsWait() {
-        return enclosing == null ? !isSafeRequest : enclosing.isFinished && !enclosing.isRequestRunning;
+        return enclosing == null ? !isSafeRequest || !isRequestRunning : enclosing.isOver();
     }
 
     boolean isLocal() {
         return xid == null && this != NONE;
     }
 
-    /** Whether this is the scope of an ordinary request that is over, and so stands for {@link #NONE}. */
-    boolean hasLapsed() {
-        return isLocal() && this != LOCAL && enclosing == null && !isRequestRunning;
+    /** Whether a transaction's block or request has ended completely, so that what remains is {@link LateWork}. */
+    boolean isOver() {
+        return isFinished && !isRequestRunning;
     }
 
     /** Whether a request under an XID is still being handled, even if its response has been released. */
@@ -128,9 +130,9 @@ final class Scope {
 
     /** Whether writes are refused, because they would come too late for the decision. */
     boolean isClosed() {
-        return isFinished && (closesWhenFinished || Checks.refuses("leaked task", "a task used transaction " + xid
-                + " after XidContext.with had returned, which may be too late for the decision; wait for the task"
-                + " inside that call"));
+        return isFinished && (!isBorrowed || late.hasVerdict() || Checks.refuses("leaked task", "a task used"
+                + " transaction " + xid + " after XidContext.with had returned, which may be too late for the"
+                + " decision; wait for the task inside that call"));
     }
 
     /** Returns null unless the scope is rollback-only. */
@@ -138,9 +140,25 @@ final class Scope {
         return rollBackReason;
     }
 
-    synchronized void rollBackOnly(String reason) {
-        if (xid != null && rollBackReason == null) {
+    void rollBackOnly(String reason) {
+        // Nobody else looks at a borrowed scope after its end.
+        if (keepReason(reason) && isBorrowed && isFinished) {
+            Accede.orDefault(client).tryRollBack(xid, reason);
+        }
+    }
+
+    private synchronized boolean keepReason(String reason) {
+        boolean isFirst = xid != null && rollBackReason == null;
+        if (isFirst) {
             rollBackReason = reason;
+        }
+        return isFirst;
+    }
+
+    /** A streaming response must not look complete after a refusal, whatever handles that error. */
+    void noteRefusal(String subject) {
+        if (!isBorrowed) {
+            rollBackOnly(subject + " was refused, because the response had already been released");
         }
     }
 
@@ -214,12 +232,12 @@ final class Scope {
     <T, E extends Exception> T runRequired(String subject, Work<T, E> code) throws E {
         PendingWork running = () -> subject + " was still running in another thread; wait for that thread";
         if (!track(running)) {
-            // A streaming response must not look complete, whatever handles this error.
-            rollBackOnly(subject + " was refused, because the response had already been released");
-            throw new IllegalStateException(subject + " was called " + (xid == null ? "outside a transaction"
+            noteRefusal(subject);
+            String complaint = subject + " was called " + (xid == null ? "outside a transaction"
                     : "after the code of transaction " + xid + " had returned or its request had responded")
                     + ", so nothing would cancel it; call it inside one, not from the handler of another action, and"
-                    + " check that this thread has not lost it");
+                    + " check that this thread has not lost it";
+            throw new IllegalStateException(late.isClosedByChecks() ? Checks.explain(complaint) : complaint);
         }
         try {
             EnclosingWrites.refuse(subject, beganAt, changedEarlier);

@@ -3,13 +3,15 @@ package accede;
 import java.net.URI;
 import java.util.Map;
 import java.util.Set;
+import java.util.concurrent.CompletableFuture;
 import java.util.function.Consumer;
 import java.util.function.UnaryOperator;
 
 /**
  * A call to another service whose failure makes the current transaction roll back. The strict clients are built on
  * it, and so can a hook for any other client. Until it has ended, the call is pending work. Outside a transaction it
- * does nothing.
+ * does nothing. In a task that has outlived its transaction's code, {@link #headers} and {@code begin} first wait for
+ * the decision.
  */
 public final class StrictCall {
     /** The response header of a service that must roll back. No status is allowed with it. */
@@ -33,6 +35,11 @@ public final class StrictCall {
         scope.track(inFlight);
     }
 
+    /** Returns a future after which the current context's calls no longer wait, for a client that must not block. */
+    public static CompletableFuture<Void> whenReady() {
+        return XidContext.ownScope().late.whenReady();
+    }
+
     /**
      * Returns the headers to send. Without a context, they keep the called service from making ordinary writes.
      * Unless the HTTP method is safe, {@link XidContext#retry} no longer repeats the current attempt.
@@ -40,7 +47,7 @@ public final class StrictCall {
      * @throws IllegalStateException if it is too late for the transaction, unless the HTTP method is safe
      */
     public static Map<String, String> headers(String method) {
-        Scope scope = XidContext.scope();
+        Scope scope = XidContext.awaitScope();
         boolean isSafe = Headers.SAFE_METHODS.contains(method);
         Map<String, String> headers = Headers.writeStrict(scope, isSafe);
         if (!isSafe) {
@@ -51,12 +58,13 @@ public final class StrictCall {
 
     /** Begins a call, which the name identifies in the reason for a rollback. */
     public static StrictCall begin(String name) {
-        return new StrictCall(XidContext.scope(), name, false);
+        return new StrictCall(XidContext.awaitScope(), name, false);
     }
 
     /** Begins an HTTP call. */
     public static StrictCall begin(String method, URI url) {
-        return new StrictCall(XidContext.scope(), name(method, url.toString()), Headers.SAFE_METHODS.contains(method));
+        boolean isSafe = Headers.SAFE_METHODS.contains(method);
+        return new StrictCall(XidContext.awaitScope(), name(method, url.toString()), isSafe);
     }
 
     /** Returns the name of an HTTP call, without the credentials and query of its URL. */

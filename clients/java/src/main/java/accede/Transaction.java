@@ -119,6 +119,9 @@ final class Transaction {
             boolean mayHoldLocks = scope.work().stream().anyMatch(PendingWork::mayBlockUndo);
             isUndone = !isCancelled && !mayHoldLocks && accede.awaitUndo(xid, answer);
         }
+        if (answer.outcome() == Outcome.COMMITTED || isUndone) {
+            scope.late.decide(answer.outcome());
+        }
         Hook.settle(xid, hooks, answer.outcome());
     }
 

@@ -42,7 +42,7 @@ public final class XidClientInterceptor implements ClientInterceptor {
 
     @Override
     public <Q, R> ClientCall<Q, R> interceptCall(MethodDescriptor<Q, R> method, CallOptions options, Channel next) {
-        Scope scope = XidContext.scope();
+        Scope scope = XidContext.awaitScope();
         ClientCall<Q, R> call = next.newCall(method, options);
         Map<String, String> own = allowed == null ? Headers.write(scope) : Headers.writeStrict(scope, method.isSafe());
         if (allowed != null) {

@@ -22,9 +22,12 @@ public final class XidContext {
         return Optional.ofNullable(scope().xid);
     }
 
-    /** Returns the headers that make a request part of the current transaction, or none outside a transaction. */
+    /**
+     * Returns the headers that make a request part of the current transaction, or none outside a transaction. A task
+     * that has outlived its transaction's code first waits for the decision.
+     */
     public static Map<String, String> outgoingHeaders() {
-        return Headers.write(scope());
+        return Headers.write(awaitScope());
     }
 
     /**
@@ -34,7 +37,7 @@ public final class XidContext {
      *     another thread, and no enclosing call or request can report that
      */
     public static <T, E extends Exception> T with(Xid xid, Work<T, E> work) throws E {
-        Scope outer = scope();
+        Scope outer = ownScope();
         Scope known = xid == null ? Scope.NONE : xid.equals(outer.xid) ? outer : Transaction.scopeOf(xid);
         if (known != null) {
             return in(known, work);
@@ -95,7 +98,7 @@ public final class XidContext {
      * client, nothing that may write, or it is not repeated.
      */
     public static <T, E extends Exception> T retry(Work<T, E> work) throws E {
-        return Retry.run(scope(), work);
+        return Retry.run(work);
     }
 
     /** Runs the action, and again after SQLSTATE 40001 or 40P01. */
@@ -121,7 +124,7 @@ public final class XidContext {
     static void rollBackOnly(Scope scope, String reason) {
         boolean isNew = scope.rollBackReason() == null;
         scope.rollBackOnly(reason);
-        if (isNew && scope.isFinished()) {
+        if (isNew && scope.isFinished() && !scope.isBorrowed) {
             LOG.log(Level.ERROR, "transaction {0} was asked to roll back after its code had returned or its request"
                     + " had responded, which may be too late: {1}", scope.xid, reason);
         }
@@ -174,12 +177,22 @@ public final class XidContext {
 
     /** Returns the current thread's context, for a framework that has callbacks before and after a task. */
     public static Snapshot capture() {
-        return new Snapshot(scope(), HeldLock.current(), Effects.current());
+        return new Snapshot(ownScope(), HeldLock.current(), Effects.current());
     }
 
+    /** Returns the scope that the thread was given, even if its transaction has committed since. */
+    static Scope ownScope() {
+        return Objects.requireNonNullElse(CURRENT.get(), Scope.NONE);
+    }
+
+    /** Returns the scope in which the thread acts. */
     static Scope scope() {
-        Scope scope = CURRENT.get();
-        return scope == null || scope.hasLapsed() ? Scope.NONE : scope;
+        return ownScope().late.effectiveScope();
+    }
+
+    /** Like {@link #scope}, but {@link LateWork} first waits for its decision. */
+    static Scope awaitScope() {
+        return ownScope().late.await();
     }
 
     static <T, E extends Exception> T in(Scope scope, Work<T, E> work) throws E {
@@ -193,7 +206,7 @@ public final class XidContext {
 
     /** Sets the current thread's scope, and returns the previous one, which the caller must restore. */
     static Scope swap(Scope scope) {
-        Scope outer = scope();
+        Scope outer = ownScope();
         if (scope == Scope.NONE) {
             CURRENT.remove();
         } else {

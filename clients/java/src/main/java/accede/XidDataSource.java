@@ -52,12 +52,22 @@ public final class XidDataSource implements DataSource, Closeable {
     }
 
     private Connection checkOut(Work<Connection, SQLException> connect) throws SQLException {
-        Runnable leaveGate = Pools.enter(source);
-        try {
-            return XidConnection.wrap(connect.run(), container, leaveGate);
-        } catch (Throwable failure) {
-            leaveGate.run();
-            throw failure;
+        LateWork late = XidContext.ownScope().late;
+        while (true) {
+            late.await();
+            Runnable leaveGate = Pools.enter(source);
+            try {
+                Connection connection = connect.run();
+                if (!late.mustWait()) {
+                    return XidConnection.wrap(connection, container, leaveGate);
+                }
+                // The scope has ended during the checkout. A task that waited with a connection could starve the pool.
+                connection.close();
+                leaveGate.run();
+            } catch (Throwable failure) {
+                leaveGate.run();
+                throw failure;
+            }
         }
     }
 

@@ -45,7 +45,7 @@ public final class XidFilter implements Filter {
         return new XidFilter(Admission.STRICT);
     }
 
-    /** Returns a copy that runs a request without an XID as in {@link XidContext#local(Work)}, until it ends. */
+    /** Returns a copy that runs a request without an XID as in {@link XidContext#local(Work)}. */
     public XidFilter localByDefault() {
         return new XidFilter(admission.localByDefault());
     }
@@ -60,7 +60,7 @@ public final class XidFilter implements Filter {
             throws IOException, ServletException {
         DispatcherType type = request.getDispatcherType();
         if (type == DispatcherType.ERROR && admission.isLocalByDefault() && request.getAttribute(EXCHANGE) == null) {
-            filterIn(Scope.ofRequest(null, null, null), request, response, chain);
+            filterIn(Scope.LOCAL, request, response, chain);
             return;
         }
         // A forward or include stays on its thread, which may have begun a transaction since. An error page is in none.

@@ -131,6 +131,10 @@ public final class XidHttpClient extends HttpClient {
     @Override
     public <T> CompletableFuture<HttpResponse<T>> sendAsync(
             HttpRequest request, BodyHandler<T> body, PushPromiseHandler<T> pushes) {
+        CompletableFuture<Void> ready = StrictCall.whenReady();
+        if (!ready.isDone()) {
+            return ready.thenComposeAsync(none -> sendAsync(request, body, pushes), XidContext.pinned(Runnable::run));
+        }
         if (!isWatched()) {
             return client.sendAsync(withXid(request), heedingHeaders(request, body), pushes);
         }

@@ -72,7 +72,10 @@ final class FallbackMethods implements BeanPostProcessor {
         if (failure != null) {
             XidContext.Snapshot own = context.install();
             try {
-                XidContext.rollBackOnly("a fallback method ran after " + failure.getClass().getName());
+                // Late work may have become ordinary during the call.
+                if (XidContext.current().isPresent()) {
+                    XidContext.rollBackOnly("a fallback method ran after " + failure.getClass().getName());
+                }
             } finally {
                 own.install();
             }

@@ -5,6 +5,7 @@ import accede.XidContext;
 import java.util.Arrays;
 import java.util.Map;
 import java.util.Set;
+import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.stream.Collectors;
 import org.springframework.web.reactive.function.client.ClientRequest;
@@ -38,13 +39,19 @@ final class StrictExchangeFilter implements ExchangeFilterFunction {
             if (context.isEmpty() && request.attributes().get(BUILT_IN) instanceof XidContext.Snapshot built) {
                 context = built;
             }
-            XidContext.Snapshot outer = context.install();
-            try {
-                return exchange(request, next);
-            } finally {
-                outer.install();
-            }
+            return exchangeIn(context, request, next);
         });
+    }
+
+    private Mono<ClientResponse> exchangeIn(XidContext.Snapshot context, ClientRequest request, ExchangeFunction next) {
+        XidContext.Snapshot outer = context.install();
+        try {
+            CompletableFuture<Void> ready = StrictCall.whenReady();
+            return ready.isDone() ? exchange(request, next)
+                    : Mono.fromFuture(ready).then(Mono.defer(() -> exchangeIn(context, request, next)));
+        } finally {
+            outer.install();
+        }
     }
 
     private Mono<ClientResponse> exchange(ClientRequest request, ExchangeFunction next) {

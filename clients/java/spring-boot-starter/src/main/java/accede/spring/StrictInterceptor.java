@@ -38,18 +38,13 @@ public final class StrictInterceptor implements ClientHttpRequestInterceptor, Or
     @Override
     public ClientHttpResponse intercept(HttpRequest request, byte[] body, ClientHttpRequestExecution execution)
             throws IOException {
-        StrictCall.headers(request.getMethod().name()).forEach(request.getHeaders()::set);
-        if (XidContext.current().isEmpty()) {
-            return execution.execute(request, body);
-        }
         // With two of these on a client, the later one is the application's own, so its statuses count.
-        boolean isFirst = request.getAttributes().put(ALLOWED, allowed) == null;
-        if (!isFirst) {
-            return execution.execute(request, body);
+        if (XidContext.current().isEmpty() || request.getAttributes().put(ALLOWED, allowed) != null) {
+            return send(request, body, execution);
         }
         var call = StrictCall.begin(request.getMethod().name(), request.getURI());
         try {
-            ClientHttpResponse response = execution.execute(request, body);
+            ClientHttpResponse response = send(request, body, execution);
             int status = response.getStatusCode().value();
             try {
                 call.check(request.getMethod().name(), status,
@@ -68,6 +63,12 @@ public final class StrictInterceptor implements ClientHttpRequestInterceptor, Or
             // An earlier interceptor may send the same request again.
             request.getAttributes().remove(ALLOWED);
         }
+    }
+
+    private static ClientHttpResponse send(HttpRequest request, byte[] body, ClientHttpRequestExecution execution)
+            throws IOException {
+        StrictCall.headers(request.getMethod().name()).forEach(request.getHeaders()::set);
+        return execution.execute(request, body);
     }
 
     @SuppressWarnings("unchecked")
