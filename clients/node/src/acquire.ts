@@ -1,8 +1,10 @@
 // A task's wait for a connection, first at the pool gate and then in the pool. It is pending work.
+// Late work waits for its transaction's decision instead of at the gate.
 
 import { AsyncLocalStorage } from "node:async_hooks";
 
 import { bound, currentContext, currentScope, currentWork, runIn } from "./context.js";
+import { decisionWait } from "./late-work.js";
 import { CONNECTION_WAIT, tracked } from "./pending-work.js";
 import { type Permit, PoolGate } from "./pool-gate.js";
 
@@ -35,6 +37,7 @@ export function noteReturn(connection: unknown): void {
 
 function enter(gate: Gate, signal?: AbortSignal): ReturnType<PoolGate["enter"]> | undefined {
   const scope = currentScope();
+  if (scope?.isLate) return decisionWait(signal)?.then(() => undefined);
   if (!gate || !scope || scope.isFinished || scope.hasEnded) return undefined;
   return early.getStore()?.pop() ?? gate.enter(scope, signal);
 }

@@ -3,7 +3,7 @@
 import { type Definition, encode, type Invocation } from "./action.js";
 import { type Calls, newRequestId } from "./calls.js";
 import { mustRefuse } from "./checks.js";
-import { currentScope, currentWork } from "./context.js";
+import { currentWork, inheritedScope } from "./context.js";
 import { ActionError, messageOf, warn } from "./errors.js";
 import { toBase64 } from "./json.js";
 import { forbidRetry } from "./retry.js";
@@ -38,7 +38,7 @@ export async function callAction(
   [input, ...more]: readonly unknown[],
 ): Promise<unknown> {
   const what = `the action "${action.name}"`;
-  const scope = currentScope();
+  const scope = inheritedScope();
   if (!scope) {
     throw new ActionError(
       `${what} needs a global transaction, and this task is not in one; call it inside ` +

@@ -1,6 +1,7 @@
 import { currentScope } from "./context.js";
 import { CONTEXT_HEADER, isSafeMethod } from "./headers.js";
 import { once, wrap } from "./hook.js";
+import { decisionWait } from "./late-work.js";
 import { type ClientOptions, nameOfRequest, OutgoingCall, admitWrite } from "./outgoing-call.js";
 import { hasNoContext, setHeaders } from "./outgoing.js";
 import type { Scope } from "./scope.js";
@@ -13,6 +14,7 @@ interface Axios {
 
 interface Config {
   readonly method?: string;
+  readonly signal?: AbortSignal;
   readonly headers: { set(name: string, value: string): unknown; delete(name: string): unknown };
 }
 
@@ -71,7 +73,11 @@ function prepend(
 
 function joinRequest(axios: Axios, scope: Scope, isStrict: boolean): Interceptor {
   return {
-    fulfilled: (config: Config) => {
+    fulfilled: async (config: Config) => {
+      const wait = decisionWait(config.signal);
+      if (wait) await wait;
+      // A commit has made the call an ordinary one, or axios is about to cancel it.
+      if (!currentScope() || (scope.isLate && config.signal?.aborted)) return config;
       if (!isSafeMethod(config.method)) {
         const name = nameOfRequest(config.method, axios.getUri(config as never));
         admitWrite(scope, config, name, isStrict);
@@ -95,6 +101,7 @@ function judge(axios: Axios, call: OutgoingCall): Interceptor {
   };
   return {
     fulfilled: (response: Response) => {
+      if (!currentScope()) return response;
       nameAfter(response.config);
       const header = (name: string): unknown => response.headers?.[name];
       call.watchBody({ stream: response.data, isRead: () => true }, header);
@@ -104,6 +111,7 @@ function judge(axios: Axios, call: OutgoingCall): Interceptor {
       return response;
     },
     rejected: (error) => {
+      if (!currentScope()) throw error;
       const { config, response } = Object(error) as { config?: Config; response?: Response };
       nameAfter(config);
       // The error for a body that broke off has the response's successful status.

@@ -128,9 +128,9 @@ export class Calls {
     }
   }
 
-  state(xid: string, forMs?: number): Promise<State> {
+  state(xid: string, patience?: Patience): Promise<State> {
     const read = (response: Json): State => stateOf(xid, response);
-    return this.call("Transactions/GetOutcome", { xid: toDecimal(xid) }, read, { forMs });
+    return this.call("Transactions/GetOutcome", { xid: toDecimal(xid) }, read, patience);
   }
 
   /** After a rollback, waits until its rows are restored. Warns and resolves to false if not. */
@@ -147,7 +147,7 @@ export class Calls {
       }
       await sleep(pause);
       pause = Math.min(2 * pause, LONGEST_POLL_MS);
-      status = (await this.state(xid, left).catch(() => undefined))?.status;
+      status = (await this.state(xid, { forMs: left }).catch(() => undefined))?.status;
     }
     return true;
   }

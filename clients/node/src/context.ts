@@ -3,18 +3,18 @@ import { AsyncLocalStorage } from "node:async_hooks";
 import type { PendingWork } from "./pending-work.js";
 import type { Scope } from "./scope.js";
 
-/** A request that `localByDefault` runs inside `local`, until its work is closed. */
+/** A request that `localByDefault` runs inside `local`, with the tasks that outlive it. */
 export interface OrdinaryRequest {
   readonly ordinaryWork: PendingWork;
-  /** Whether it has a method such as GET. */
-  readonly isSafe: boolean;
+  /** For a method such as GET, this is `nowait` until the request is over. */
+  reads: Reads;
 }
 
 /** The work of `local` or `withoutXid`. */
 interface Outside {
   readonly place: "local" | "suspended";
   /** The transaction that it has stepped out of. */
-  readonly enclosing: Pick<Scope, "isOver"> | undefined;
+  readonly enclosing: Pick<Scope, "mayAwaitTasks"> | undefined;
 }
 
 /** A value of `accede.reads`: whether reads wait for the undecided writers of their rows. */
@@ -77,8 +77,16 @@ export function currentContext(): Context {
 
 export function currentPlace(): Place {
   const context = currentContext();
-  if (isOrdinary(context)) return context.ordinaryWork.isClosed ? undefined : "local";
+  if (isOrdinary(context)) return "local";
   if (isOutside(context)) return context.place;
+  const scope = inheritedScope();
+  return scope?.late.outcome === "committed" ? "local" : scope;
+}
+
+/** Unlike {@link currentScope}, also for late work that a commit has made ordinary. */
+export function inheritedScope(): Scope | undefined {
+  const context = currentContext();
+  if (isOrdinary(context) || isOutside(context)) return undefined;
   return isAttempt(context) ? context.scope : context;
 }
 
@@ -86,8 +94,8 @@ export function currentPlace(): Place {
 export function currentReads(): Reads {
   if (currentPlace() !== "local") return "wait";
   const context = currentContext();
-  const skips = isOrdinary(context) ? context.isSafe : enclosingTransaction()?.isOver === false;
-  return skips ? "nowait" : "wait";
+  if (isOrdinary(context)) return context.reads;
+  return enclosingTransaction()?.mayAwaitTasks ? "nowait" : "wait";
 }
 
 function enclosingTransaction(): Outside["enclosing"] {
@@ -164,7 +172,8 @@ export function local<T>(work: () => T): Promise<Awaited<T>> {
 
 /** For an action's run. As a saga's step, it arrives outside the transaction that waits for it. */
 export function localBeforeDecision<T>(work: () => T): Promise<Awaited<T>> {
-  return awaitIn({ place: "local", enclosing: enclosingTransaction() ?? { isOver: false } }, work);
+  const enclosing = enclosingTransaction() ?? { mayAwaitTasks: true };
+  return awaitIn({ place: "local", enclosing }, work);
 }
 
 /** Runs `work` as if it had lost its XID, so `accede.xid=required` refuses its writes. */

@@ -2,16 +2,12 @@
 
 import { bound, currentContext, currentScope, isOrdinary, runIn } from "./context.js";
 import { messageOf } from "./errors.js";
+import { delayedCall } from "./grpc-delay.js";
 import { CONTEXT_HEADER, ROLLBACK_ONLY_HEADER, TRANSACTION_HEADERS, WRITTEN_HEADER } from "./headers.js";
 import { wrap } from "./hook.js";
-import {
-  contextOf,
-  endOrdinary,
-  type MiddlewareOptions,
-  type RequestContext,
-  XidMissing,
-} from "./incoming.js";
+import { contextOf, type MiddlewareOptions, type RequestContext, XidMissing } from "./incoming.js";
 import { type Ending, JoinedRequest } from "./joined-request.js";
+import { decisionWait } from "./late-work.js";
 import { admitWrite, type ClientOptions, OutgoingCall, refuseLateCall } from "./outgoing-call.js";
 import { hasNoContext, setHeaders } from "./outgoing.js";
 
@@ -71,7 +67,12 @@ export type GrpcServerInterceptor = (method: Method, call: object) => never;
  * unless the options say otherwise, and `allow` takes gRPC's status codes.
  */
 export function grpcClientInterceptor(options: ClientOptions = {}): GrpcClientInterceptor {
-  return (callOptions, nextCall) => {
+  const intercept: GrpcClientInterceptor = (callOptions, nextCall) => {
+    const wait = decisionWait();
+    if (wait) {
+      const { deadline } = callOptions as { deadline?: Date | number };
+      return delayedCall(wait, () => intercept(callOptions, nextCall), deadline) as never;
+    }
     const [context, scope] = [currentContext(), currentScope()];
     const isStrict = options.strict !== false;
     const isLost = isStrict && hasNoContext();
@@ -112,6 +113,7 @@ export function grpcClientInterceptor(options: ClientOptions = {}): GrpcClientIn
     });
     return call as never;
   };
+  return intercept;
 }
 
 /** Ends a call, and returns the status for its caller. An empty stream may have no `head`. */
@@ -190,7 +192,7 @@ function joinCall(call: ServerCall, method: Method, options: MiddlewareOptions):
         onReceiveMessage: forward("onReceiveMessage"),
         onReceiveHalfClose: forward("onReceiveHalfClose"),
         onCancel(value) {
-          if (isOrdinary(context)) endOrdinary(context, false);
+          if (isOrdinary(context)) context.reads = "wait";
           else context?.end();
           // A caller may stop reading a stream, and the library also reports a normal end here.
           if (!hasSentStatus && !(hasSentHead && method.responseStream)) void joined?.abort();
@@ -204,7 +206,7 @@ function joinCall(call: ServerCall, method: Method, options: MiddlewareOptions):
       call.sendMessage(message, bound(context, callback));
     },
     sendStatus(status) {
-      if (isOrdinary(context)) endOrdinary(context, true);
+      if (isOrdinary(context)) context.reads = "wait";
       if (!joined) {
         call.sendStatus(status);
         return;

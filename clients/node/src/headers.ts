@@ -82,7 +82,8 @@ export function readHeaders(headers: IncomingHttpHeaders): Scope | undefined {
     );
   }
   const left = read(headers, DEADLINE_HEADER, parseMilliseconds);
-  return new Scope(xid, left.length === 0 ? undefined : performance.now() + Math.min(...left));
+  const deadline = left.length === 0 ? undefined : performance.now() + Math.min(...left);
+  return new Scope(xid, "request", deadline);
 }
 
 /** The values of a header that may be repeated, which Node and gateways join with commas. */

@@ -171,6 +171,8 @@ export class HeldResponse {
     if (this.#isChecking) return;
     this.#isChecking = true;
     const isStream = !this.#hasEnded;
+    // A task must count as late from the moment at which the scope finishes.
+    if (!isStream && !this.#isReleased) this.#scope.isResponding = false;
     let objection = await this.#request.finish(status, endingOf(status), isStream);
     if (isStream && this.#hasEnded)
       objection ??= await this.#request.finish(status, endingOf(status));

@@ -7,8 +7,6 @@ import { CONTEXT_HEADER, isActionPath, isCallback, readHeaders, XID_HEADER } fro
 import { PendingWork } from "./pending-work.js";
 import type { Scope } from "./scope.js";
 
-export const LONGEST_HOLD_MS = 30_000;
-
 export interface MiddlewareOptions {
   /**
    * Refuse requests without an XID, except for HTTP's GET, HEAD, OPTIONS and TRACE, gRPC's health
@@ -35,7 +33,8 @@ export function contextOf(
   if (scope) return scope;
   if (!strict || isSafe) {
     const isLocal = localByDefault && !headers[CONTEXT_HEADER]?.includes("none");
-    return isLocal ? { ordinaryWork: new PendingWork(() => undefined), isSafe } : undefined;
+    if (!isLocal) return undefined;
+    return { ordinaryWork: new PendingWork(() => undefined), reads: isSafe ? "nowait" : "wait" };
   }
   // Not inside `local`, so a request that only poses as a callback still cannot write.
   if (isCallback(headers) && isActionPath(url)) return undefined;
@@ -43,16 +42,4 @@ export function contextOf(
     `this service requires a transaction, and the request has no header ${XID_HEADER}; nothing ` +
       "was done. Make the call inside a transaction, with a client that sends the header",
   );
-}
-
-/**
- * Ends the `local` of a request once its work is done. Otherwise a worker that the request has
- * started would make the writes of other requests permanent.
- */
-export function endOrdinary({ ordinaryWork: work }: OrdinaryRequest, hasResponded: boolean): void {
-  if (work.isSealed) return;
-  const close = (): void => void work.closeWhenDone(performance.now() + LONGEST_HOLD_MS, false);
-  // A handler goes on when its caller leaves.
-  if (hasResponded) close();
-  else setTimeout(close, LONGEST_HOLD_MS).unref();
 }

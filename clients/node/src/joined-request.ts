@@ -2,9 +2,9 @@ import { defaultCalls, Outcome } from "./calls.js";
 import { mustRefuse } from "./checks.js";
 import { messageOf, warn } from "./errors.js";
 import { JOINED_HEADER, WRITTEN_HEADER } from "./headers.js";
-import { LONGEST_HOLD_MS } from "./incoming.js";
 import type { Scope } from "./scope.js";
 
+const LONGEST_HOLD_MS = 30_000;
 /** A response waits for this, so each member of the cluster gets one short try. */
 const ONE_TRY = { forMs: 0, blocksMs: 3000 };
 

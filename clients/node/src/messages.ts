@@ -4,6 +4,7 @@ import { isMap, isSet } from "node:util/types";
 import { currentScope } from "./context.js";
 import { MessageError, messageOf } from "./errors.js";
 import { hasLoneSurrogate } from "./json.js";
+import { outcomeCheck } from "./late-work.js";
 import { type Executor, executorOf, type LocalTransaction } from "./local-transaction.js";
 import {
   isObjectOfStrings,
@@ -98,13 +99,10 @@ export async function receive(
 /** Inside a global transaction, refuses a connection whose write would outlive a rollback. */
 async function joinedExecutor(local: LocalTransaction): Promise<Executor> {
   const executor = await executorOf(local, { what: "the message", Failure: MessageError });
+  // An instrumented connection has waited before its BEGIN, and must not wait while it holds locks.
+  if (!executor.isHooked) await outcomeCheck();
   const scope = currentScope();
-  if (scope?.isFinished) {
-    throw new MessageError(
-      `this task has outlived its part of the global transaction ${scope.xid}; await it there, ` +
-        "or move it to afterCommit or local",
-    );
-  }
+  if (scope?.isFinished) throw new MessageError(scope.late.reportRefusal("write a message"));
   if (scope && !executor.isHooked) {
     throw new MessageError(
       `this connection cannot join the global transaction ${scope.xid}, so the message would not ` +

@@ -5,7 +5,7 @@ import { messageOf } from "./errors.js";
 import { watchExpressErrors } from "./express.js";
 import { isSafeMethod } from "./headers.js";
 import { HeldResponse } from "./held-response.js";
-import { contextOf, endOrdinary, type MiddlewareOptions, type RequestContext } from "./incoming.js";
+import { contextOf, type MiddlewareOptions, type RequestContext } from "./incoming.js";
 import { JoinedRequest } from "./joined-request.js";
 import { nameOfRequest } from "./outgoing-call.js";
 
@@ -43,7 +43,7 @@ export function middleware(options: MiddlewareOptions = {}): Middleware {
     if (isOrdinary(context)) {
       const ordinary = context;
       response.once("close", () => {
-        endOrdinary(ordinary, response.writableEnded);
+        ordinary.reads = "wait";
       });
     } else if (context) {
       const joined = new JoinedRequest(context, nameOfRequest(request.method, url));

@@ -71,6 +71,12 @@ export class MysqlSession extends Session {
   }
 
   submit(command: Command): void {
+    const turn = this.turn(command.text !== undefined);
+    if (turn) void turn.then(this.#submitNow.bind(this, command));
+    else this.#submitNow(command);
+  }
+
+  #submitNow(command: Command): void {
     const { text, isReset, isCursor = false } = command;
     const kind = isReset ? "rollback" : command.isPrepare ? "other" : kindOf(text ?? "");
     // A driver sends other commands by itself, as at a release, and nobody awaits them.

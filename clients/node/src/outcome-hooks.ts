@@ -1,7 +1,7 @@
 import { type Calls, defaultCalls, Outcome, type State, UNDO_WAIT_MS } from "./calls.js";
 import { type Attempt, currentAttempt, currentScope, local, withoutLock } from "./context.js";
 import { AccedeError, messageOf, warn } from "./errors.js";
-import { Poller } from "./poller.js";
+import { poller } from "./poller.js";
 import type { Scope } from "./scope.js";
 
 const MAX_WAITING = 10_000;
@@ -13,7 +13,6 @@ export interface Hook {
   readonly attempt?: Attempt | undefined;
 }
 
-const poller = new Poller();
 /** The hooks of transactions that are decided elsewhere, by XID. */
 const polled = new Map<string, Hook[]>();
 const waiting = new Set<Hook>();

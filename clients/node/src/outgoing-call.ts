@@ -125,10 +125,7 @@ export function admitWrite(scope: Scope, request: object, name: string, isStrict
  */
 export function refuseLateCall(scope: Scope, name: string): AccedeError {
   scope.markRollbackOnly(`${name} came too late`);
-  return new AccedeError(
-    `${name} was not sent, because this task has outlived its part of the global transaction ` +
-      `${scope.xid}; await it there, or move it to afterCommit or local`,
-  );
+  return new AccedeError(scope.late.reportRefusal(`send ${name}`));
 }
 
 /** Leaves out the credentials and the query. */

@@ -1,5 +1,6 @@
 import { currentPlace, currentScope } from "./context.js";
 import { CONTEXT_HEADER, isSafeMethod, TRANSACTION_HEADERS, writeHeaders } from "./headers.js";
+import { decisionWait } from "./late-work.js";
 import { admitWrite, type ClientOptions, nameOfRequest, OutgoingCall } from "./outgoing-call.js";
 import type { Scope } from "./scope.js";
 
@@ -39,9 +40,14 @@ export function instrumentFetch(
   const options = (typeof first === "object" ? first : second) ?? {};
   const strict = Boolean(options.strict);
   return async (input, init) => {
+    const request = input as Partial<Request & URL>;
+    if (currentScope()?.isLate) {
+      const signal = init?.signal ?? request.signal;
+      await decisionWait(signal);
+      signal?.throwIfAborted();
+    }
     const scope = currentScope();
     if (!scope && !(strict && hasNoContext())) return send(input, init);
-    const request = input as Partial<Request & URL>;
     // As in fetch itself, the headers of `init` replace those of a Request.
     const headers = new Headers(init?.headers ?? request.headers);
     if (!scope) {

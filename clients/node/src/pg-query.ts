@@ -6,7 +6,7 @@ import { wrap } from "./hook.js";
 import type { Delivery, Statement } from "./session.js";
 
 type Callback = (error: unknown, result?: unknown) => void;
-type Run = (...args: unknown[]) => unknown;
+export type Run = (...args: unknown[]) => unknown;
 
 /** The first argument of pg's `query`. Cursors and streams submit themselves. */
 export interface Query {

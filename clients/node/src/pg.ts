@@ -4,7 +4,7 @@ import { bound, boundToCaller, currentContext, currentScope, runIn } from "./con
 import { once, wrap } from "./hook.js";
 import { noteBareConnections, notePool } from "./key-database.js";
 import { noteBeginning } from "./local-transaction.js";
-import { deferQuery, observeQuery, type Query } from "./pg-query.js";
+import { deferQuery, observeQuery, type Query, type Run } from "./pg-query.js";
 import {
   noteParameter,
   PostgresSession,
@@ -124,33 +124,41 @@ export function hookClient(target: Client): void {
       const args = boundToCaller(given);
       return runIn(undefined, () => connect(...args));
     });
-    wrap(target, "query", (client, given, query) => {
-      const config = given[0] as Query | null | undefined;
-      if (config == null) return query(...given);
+    wrap(target, "query", (client, args, query) => {
+      if (args[0] == null) return query(...args);
       const session = sessions.get(client) ?? newSession(client, query);
-      const statement = session.start(config.text ?? config, typeof config.submit === "function");
-      const end: Statement["end"] = (error, command = "") => {
-        const { connection, getTransactionStatus } = client as Wired;
-        if (!connection) session.setStatus((getTransactionStatus?.call(client) ?? "I") !== "I");
-        // pg-native hides the proxy's announcements.
-        if (!connection && /^(INSERT|UPDATE|DELETE|MERGE|CALL|DO)/.test(command))
-          statement.scope?.noteWrite();
-        statement.end(error, command);
-      };
-      const send = (...args: unknown[]): unknown => {
-        if (session.isReadyFor(statement)) return query(...args);
-        const deferred = deferQuery(client, args, bound(currentContext(), query));
-        session.enqueue(statement, deferred);
-        return deferred.result;
-      };
-      try {
-        return observeQuery(given, send, end);
-      } catch (error) {
-        end(error);
-        throw error;
-      }
+      const turn = session.turn();
+      if (!turn) return submit(client, session, args, query);
+      const deferred = deferQuery(client, args, () => submit(client, session, args, query));
+      turn.then(deferred.send.bind(deferred)).catch(deferred.fail.bind(deferred));
+      return deferred.result;
     });
   });
+}
+
+function submit(client: Wired, session: PostgresSession, given: unknown[], query: Run): unknown {
+  const config = given[0] as Query;
+  const statement = session.start(config.text ?? config, typeof config.submit === "function");
+  const end: Statement["end"] = (error, command = "") => {
+    const { connection } = client;
+    if (!connection) session.setStatus((client.getTransactionStatus?.() ?? "I") !== "I");
+    // pg-native hides the proxy's announcements.
+    if (!connection && /^(INSERT|UPDATE|DELETE|MERGE|CALL|DO)/.test(command))
+      statement.scope?.noteWrite();
+    statement.end(error, command);
+  };
+  const send = (...args: unknown[]): unknown => {
+    if (session.isReadyFor(statement)) return query(...args);
+    const deferred = deferQuery(client, args, bound(currentContext(), query));
+    session.enqueue(statement, deferred);
+    return deferred.result;
+  };
+  try {
+    return observeQuery(given, send, end);
+  } catch (error) {
+    end(error);
+    throw error;
+  }
 }
 
 function newSession(client: Wired, query: (sql: string) => unknown): PostgresSession {

@@ -5,6 +5,7 @@ import { currentWork, runIn } from "./context.js";
 import { messageOf } from "./errors.js";
 import { once, wrap } from "./hook.js";
 import { notePool } from "./key-database.js";
+import { outcomeCheck } from "./late-work.js";
 import { noteBeginning } from "./local-transaction.js";
 import { CONNECTION_WAIT, tracked } from "./pending-work.js";
 import type { Permit } from "./pool-gate.js";
@@ -98,6 +99,18 @@ function endSession(session: PostgresSession, route: PoolRoute): void {
 }
 
 function send(session: PostgresSession, route: PoolRoute, query: Query, handler: Handler): void {
+  const turn = session.turn();
+  if (!turn) {
+    sendNow(session, route, query, handler);
+    return;
+  }
+  const isCanceled = onEnd(query, () => undefined);
+  void turn.then(() => {
+    if (!isCanceled()) sendNow(session, route, query, handler);
+  });
+}
+
+function sendNow(session: PostgresSession, route: PoolRoute, query: Query, handler: Handler): void {
   const statement = session.start(textOf(query), Boolean(query.cursorFn ?? query.streaming));
   const isSettled = onEnd(query, (error, command) => {
     route.claimWrites([session]);
@@ -228,7 +241,10 @@ function runTransaction(
     committing = session;
     return result;
   };
-  const checkOut = (permit: Permit): Promise<unknown> => {
+  const checkOut = async (permit: Permit): Promise<unknown> => {
+    // The library sends its BEGIN past the session.
+    const check = outcomeCheck(signal);
+    if (check) await check;
     const begun = begin(...args.with(-1, callback)) as Cancelable;
     begun.signal?.(signal);
     return begun.finally(permit);

@@ -2,6 +2,7 @@ import { type Gate, passEarly } from "./acquire.js";
 import { currentContext, currentScope } from "./context.js";
 import { once, wrap } from "./hook.js";
 import { notePool } from "./key-database.js";
+import { decisionWait } from "./late-work.js";
 import { noteBeginning } from "./local-transaction.js";
 import { hookMariaDbPool, withMariaDbPoolSize } from "./mariadb.js";
 import { tracked } from "./pending-work.js";
@@ -70,7 +71,13 @@ export function instrumentPrisma<T extends { $connect(): unknown }>(client: T): 
   once(loader, () => {
     separateBatches(loader);
     // Prisma may load its query compiler first, so the pool learns of this work too late.
-    wrap(loader, "request", (_, args, request) => tracked("a query", () => request(...args)));
+    wrap(loader, "request", (_, args, request) => {
+      const send = (): unknown => tracked("a query", () => request(...args));
+      // Prisma may begin a local transaction for the query, and its `maxWait` must not run yet.
+      const { transaction } = Object(args[0]) as { transaction?: { kind?: string } };
+      const wait = transaction?.kind === "itx" ? undefined : decisionWait();
+      return wait ? wait.then(send) : send();
+    });
     wrap(_engine, "transaction", (_, args, step) =>
       tracked("the start or end of a local transaction", async () => {
         const isNested = Boolean((Object(args[2]) as { newTxId?: string }).newTxId);

@@ -65,7 +65,9 @@ export async function retry<T>(work: () => T): Promise<Awaited<T>> {
       if (attempt) attempt.hasFailed = true;
       const pause = Math.random() * longest;
       const isRepeatable = isConflict(error) && !failedInEnclosing(error, startedAt);
-      if (!isRepeatable || performance.now() + pause >= deadline) throw error;
+      // Late work that a commit has made ordinary is no longer bound by its transaction's deadline.
+      const hasLeftScope = scope !== currentScope();
+      if (!isRepeatable || (!hasLeftScope && performance.now() + pause >= deadline)) throw error;
       if (leavesPartialBatch(error)) {
         scope?.requestRollback(PARTIAL);
         warn(PARTIAL);
@@ -82,6 +84,7 @@ export async function retry<T>(work: () => T): Promise<Awaited<T>> {
         refuseRepeat(attempt.scope, unrepeatable);
         throw error;
       }
+      if (hasLeftScope) return await retry(work);
       if (attempt) attempt.isRepeated = true;
       if (scope) scope.conflict = undefined;
       await tracked("a retry", () => sleep(pause));

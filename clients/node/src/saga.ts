@@ -15,6 +15,7 @@ import {
 } from "./calls.js";
 import { currentScope } from "./context.js";
 import { ActionError, messageOf, OutcomeUnknownError } from "./errors.js";
+import { scopeToJoin } from "./joining.js";
 import { fromBase64, toBase64 } from "./json.js";
 import { forbidEnclosingRetries, forbidRetry } from "./retry.js";
 import type { Scope } from "./scope.js";
@@ -112,8 +113,8 @@ export async function runSagaAt(
   checkOptions("a saga", Object.keys(options), ["timeoutMs"]);
   checkName(name);
   checkDuration("timeoutMs", timeoutMs);
-  const scope = currentScope();
-  if (scope && !scope.isOver) return runJoined(scope.calls ?? calls, scope, name, steps, timeoutMs);
+  const scope = currentScope()?.isLate ? await scopeToJoin(`the saga "${name}"`) : currentScope();
+  if (scope) return runJoined(scope.calls ?? calls, scope, name, steps, timeoutMs);
 
   const plan = planOf(steps);
   checkNotEnclosed(undefined, `the saga "${name}"`);

@@ -1,7 +1,8 @@
 import type { Calls, State } from "./calls.js";
 import { mustRefuse } from "./checks.js";
-import { currentScope } from "./context.js";
+import { inheritedScope } from "./context.js";
 import { messageOf, warn } from "./errors.js";
+import { LateWork } from "./late-work.js";
 import type { Hook } from "./outcome-hooks.js";
 import { PendingWork, type TaskKind } from "./pending-work.js";
 
@@ -10,6 +11,7 @@ export class Scope {
   readonly work: PendingWork = new PendingWork((reason) => {
     this.markRollbackOnly(reason);
   });
+  readonly late: LateWork = new LateWork(this);
   readonly beganAt: number = performance.now();
   /** The work of the request in which `transaction` began it, where that is known. */
   enclosingWork: PendingWork | undefined;
@@ -41,6 +43,7 @@ export class Scope {
 
   constructor(
     readonly xid: string,
+    readonly origin: "transaction" | "request" | "withXid",
     /** When the transaction times out, on the clock of `performance.now()`. */
     readonly deadline?: number,
   ) {}
@@ -50,9 +53,19 @@ export class Scope {
     return this.work.isClosed;
   }
 
-  /** Whether only leaked tasks can still be in it, so that `transaction` must not join it. */
+  /** Whether only leaked tasks can still be in it. */
   get isOver(): boolean {
     return this.leftOpenFor === "leaked tasks" || (this.isFinished && !this.isResponding);
+  }
+
+  /** Whether its tasks are {@link LateWork}. */
+  get isLate(): boolean {
+    return this.isOver || this.leftOpenFor !== undefined;
+  }
+
+  /** Whether the decision may depend on its tasks, so that their reads must not wait for it. */
+  get mayAwaitTasks(): boolean {
+    return !this.isOver || (!this.isFinished && this.late.outcome === "active");
   }
 
   /** Whether it may have added something to the transaction that a commit would keep. */
@@ -125,7 +138,7 @@ export class Scope {
  * response becomes 424. The first reason counts.
  */
 export function rollBackOnly(reason = "rollBackOnly was called"): void {
-  const scope = currentScope();
+  const scope = inheritedScope();
   if (!scope) {
     throw new Error("rollBackOnly needs a global transaction, and this task is not in one");
   }

@@ -1,16 +1,27 @@
 import { randomUUID } from "node:crypto";
 import { setTimeout as sleep } from "node:timers/promises";
 
-import { currentPlace, currentReads, currentScope, currentWork, type Reads } from "./context.js";
+import {
+  currentPlace,
+  currentReads,
+  currentScope,
+  currentWork,
+  inheritedScope,
+  type Reads,
+} from "./context.js";
 import { messageOf } from "./errors.js";
+import { LateCommands } from "./late-commands.js";
+import { outcomeCheck } from "./late-work.js";
 import type { OpenTransaction, PendingWork } from "./pending-work.js";
-import { isConflict, noteFailure } from "./retry.js";
+import { hasCode, isConflict, noteFailure } from "./retry.js";
 import type { Scope } from "./scope.js";
 
 /** Only says when to ask the database. A rollback that this misses is taken to have lost writes. */
 const ROLLBACK = /^\s*(rollback|abort)\b/i;
 /** The answers to `SHOW accede.state` with which a rollback loses nothing. */
 const UNWRITTEN = new Set(["idle", "read", "locked"]);
+/** The SQLSTATEs of a write under the setting `closed`. */
+const REFUSALS = new Set(["0A000", "25006"]);
 /** Behind an open cursor, the answer would never come. */
 const ANSWER_MS = 5000;
 
@@ -55,6 +66,8 @@ export abstract class Session implements OpenTransaction {
   #toldReads: Reads | undefined = "wait";
   readonly #waiting: [Statement, Delivery][] = [];
   #drained = Promise.resolve();
+  readonly #lateCommands = new LateCommands();
+  readonly #statusListeners: (() => void)[] = [];
   /** When the open local transaction began. */
   #beganAt: number | undefined;
   readonly #users = new Map<PendingWork, Scope | undefined>();
@@ -80,6 +93,7 @@ export abstract class Session implements OpenTransaction {
     this.#beganAt = isOpen ? (this.#beganAt ?? performance.now()) : undefined;
     this.#nextStatus?.resolve();
     this.#nextStatus = undefined;
+    for (const listener of this.#statusListeners.splice(0)) listener();
     if (isOpen) return;
     for (const work of this.#users.keys()) work.removeTransaction(this);
     this.#users.clear();
@@ -122,10 +136,21 @@ export abstract class Session implements OpenTransaction {
     return this.#cursor?.hadWritten ?? (await this.#askHasWritten());
   }
 
+  /**
+   * Precedes `start`, and returns a promise only if that must be delayed for late work. A local
+   * transaction never waits, because it may hold locks.
+   */
+  turn(isStatement = true): Promise<void> | undefined {
+    const check = isStatement && !this.isKnownOpen ? outcomeCheck() : undefined;
+    const waits = check && currentScope()?.origin !== "withXid";
+    return this.#lateCommands.turn(waits ? check.then(() => this.#othersTransactionEnd()) : check);
+  }
+
   /** Registers a statement of the running task. */
   start(text: unknown, isCursor: boolean): Statement {
     if (probes.size > 0 && probes.has(text)) probes.set(text, this);
-    const scope = currentScope();
+    // A local transaction that began before the global commit stays closed to its end.
+    const scope = currentScope() ?? this.#scopeInTransaction();
     const work = currentWork();
     this.#use(work, scope);
     const involved = work ? [work, ...this.#users.keys()] : [...this.#users.keys()];
@@ -138,7 +163,7 @@ export abstract class Session implements OpenTransaction {
     const statement: Statement = {
       text,
       scope,
-      setting: currentSetting(),
+      setting: scope?.isFinished ? "closed" : currentSetting(),
       reads: currentReads(),
       asksFirst: isLateRollback || (isCursor && this.#users.size > 0),
       end: (error, command) => {
@@ -148,6 +173,8 @@ export abstract class Session implements OpenTransaction {
         this.#noteResult(statement, error, !this.isKnownOpen && command !== "ROLLBACK");
         if (this.#cursor === statement) this.#cursor = undefined;
         if (error) noteFailure(error, this.#beganAt);
+        if (statement.setting === "closed" && hasCode(error, REFUSALS))
+          scope?.late.reportRefusal("write");
         const loss = lossOf(statement, error, command);
         if (loss) for (const user of involved) user.reportFailure(loss, needing.includes(user));
         this.#failed = error ? statement : undefined;
@@ -233,6 +260,20 @@ export abstract class Session implements OpenTransaction {
     this.#toldReads = undefined;
     await this.run(`SET accede.reads = '${reads}'`);
     this.#toldReads = reads;
+  }
+
+  /** The running task's scope, if that has used the open local transaction. */
+  #scopeInTransaction(): Scope | undefined {
+    const scope = inheritedScope();
+    // Without a status from the driver, the users of earlier local transactions remain.
+    if (scope?.isFinished && !this.isKnownOpen) this.#users.delete(scope.work);
+    return scope && this.#users.has(scope.work) ? scope : undefined;
+  }
+
+  /** Another task may have begun a local transaction while the running one was waiting. */
+  async #othersTransactionEnd(): Promise<void> {
+    while (this.isKnownOpen && !this.#isClosed && !this.#scopeInTransaction())
+      await new Promise<void>((resolve) => this.#statusListeners.push(resolve));
   }
 
   /** Also true if the local transaction has failed, or if no answer comes. */

@@ -11,9 +11,10 @@ import {
   rolledBackError,
   UNDO_WAIT_MS,
 } from "./calls.js";
-import { checksAreOn, mustRefuse } from "./checks.js";
+import { checksAreOn } from "./checks.js";
 import { awaitIn, type Context, currentContext, currentScope, currentWork } from "./context.js";
-import { messageOf, OutcomeUnknownError, RolledBackError, warn, warnOnce } from "./errors.js";
+import { messageOf, OutcomeUnknownError, RolledBackError, warn } from "./errors.js";
+import { scopeToJoin } from "./joining.js";
 import { Key, type KeyOptions } from "./key.js";
 import { runHooks, runHooksLater } from "./outcome-hooks.js";
 import {
@@ -72,13 +73,13 @@ export async function runTransaction<T>(
   const run = (scope: Scope, context: Context = scope): Promise<Awaited<T>> =>
     unlessAborted(signal, () => awaitIn(context, () => body(scope.xid)));
 
-  const [outer, context] = [currentScope(), currentContext()];
-  if (outer && mayJoin(outer, name))
-    return await runJoined(outer, name, () => run(outer, context), key);
+  const [current, context] = [currentScope(), currentContext()];
+  const outer = current?.isLate ? await scopeToJoin(`transaction "${name}"`, signal) : current;
+  if (outer) return await runJoined(outer, name, () => run(outer, context), key);
 
   for (let retried = 0; ; retried++) {
     const startedAt = performance.now();
-    const scope = new Scope(await calls.begin(name, timeoutMs), startedAt + timeoutMs);
+    const scope = new Scope(await calls.begin(name, timeoutMs), "transaction", startedAt + timeoutMs);
     scope.enclosingWork = currentWork();
     const first = await key?.claim(calls, scope.xid);
     if (first) return first.result as Awaited<T>;
@@ -90,22 +91,6 @@ export async function runTransaction<T>(
       await unlessAborted(signal, () => sleep(Math.random() * longest));
     }
   }
-}
-
-function mayJoin(outer: Scope, name: string): boolean {
-  if (outer.leftOpenFor === "leaked tasks") {
-    warnOnce(
-      "transaction after withXid",
-      `transaction "${name}" does not join ${outer.xid}, because its withXid has ended; await ` +
-        "the task inside withXid, or start it inside local",
-    );
-  }
-  if (outer.leftOpenFor !== "callbacks") return !outer.isOver;
-  return !mustRefuse(
-    "leak from withXid",
-    `transaction "${name}" joins ${outer.xid} after its withXid has returned, and may be undone ` +
-      "with that; await the task inside withXid, or start it inside local",
-  );
 }
 
 async function runAndDecide<T>(
@@ -135,6 +120,8 @@ async function runAndDecide<T>(
     // The undo would wait for the locks of a local transaction that ends only after this function.
     if (decision && !scope.work.mayHoldLocks && !signal?.aborted)
       scope.isUndone = await calls.awaitUndo(decision, undoWaitMs);
+    const isVisible = decision?.outcome === Outcome.COMMITTED && !decision.isHidden;
+    if (decision && (isVisible || scope.isUndone)) scope.late.settle(decision.outcome);
     const { hooks } = scope;
     scope.hooks = undefined;
     if (decision && !decision.isHidden) await runHooks(hooks, decision);
@@ -179,7 +166,7 @@ async function runToEnd<T>(scope: Scope, run: (scope: Scope) => Promise<T>, key?
   if (pending === undefined) scope.checkConflict();
   if (key && (scope.rollbackReason ?? pending) === undefined) {
     // In a scope of its own, because the work's takes no more writes.
-    const storing = new Scope(scope.xid, scope.deadline);
+    const storing = new Scope(scope.xid, "transaction", scope.deadline);
     storing.calls = scope.calls;
     scope.onEnd(storing.end.bind(storing));
     await awaitIn(storing, () => key.store());
@@ -192,8 +179,8 @@ async function runToEnd<T>(scope: Scope, run: (scope: Scope) => Promise<T>, key?
 /**
  * Runs `work` in a transaction that was begun elsewhere, and leaves the decision to that place.
  * There is no response to carry a rollback-only mark, so the mark rolls the transaction back.
- * With `ACCEDE_CHECKS=all`, so does pending work, and tasks that outlive `work` cannot write.
- * Once the promise of `work` has settled, `transaction` in such a task begins a new one.
+ * Tasks that outlive `work` belong to the transaction until it is decided. With
+ * `ACCEDE_CHECKS=all`, they cannot write before that, and pending work rolls back.
  *
  * @throws {RolledBackError} if `work` returns after such a mark.
  */
@@ -201,7 +188,7 @@ export async function withXid<T>(xid: string, work: () => T): Promise<Awaited<T>
   const checked = parseXid(xid);
   const outer = currentScope();
   if (outer?.xid === checked && !outer.isOver) return await work();
-  const scope = new Scope(checked);
+  const scope = new Scope(checked, "withXid");
   scope.enclosingWork = currentWork();
   let remaining: Scope["leftOpenFor"] = "leaked tasks";
   const run = async (): Promise<Awaited<T>> => {

@@ -99,7 +99,7 @@ for (const [name, newClient] of Object.entries(CLIENTS)) {
     const methods = [];
     const url = await serve(t, ({ method }, response) => response.end(void methods.push(method)));
     const call = (method, options) => detached(() => newClient(options)(url, undefined, method));
-    assert.match(await call("post").catch(String), /afterCommit or local/);
+    assert.match(await call("post").catch(String), /outlived .* rolled back/);
     await call("get");
     await call("PUT", { strict: false });
     assert.deepEqual(methods, ["GET", "PUT"]);

@@ -26,6 +26,7 @@ import {
   rolledBack,
   STILL_RUNNING,
   turnChecksOn,
+  undecided,
 } from "./support.js";
 
 const { ABORTED, FAILED_PRECONDITION, INVALID_ARGUMENT, NOT_FOUND, UNAVAILABLE } = grpc.status;
@@ -200,10 +201,39 @@ test("detached work can make no call", async (t) => {
   await unary("connects");
   for (const call of [unary, stream]) {
     const attempt = detached(() => call("x"));
-    await assert.rejects(attempt, { code: FAILED_PRECONDITION, details: /afterCommit or local/ });
+    await assert.rejects(attempt, { code: FAILED_PRECONDITION, details: /outlived .* rolled back/ });
   }
   await unary("still works");
   assert.equal(handler.mock.callCount(), 2);
+});
+
+test("a late call waits for the decision, unless it is canceled or times out", async (t) => {
+  const { client, unary, stream } = await connect(t, {
+    unary: (_, respond) => respond(null, currentXid() ?? "ordinary"),
+    stream: (call) => call.on("data", (text) => call.write(text)).on("end", () => call.end()),
+  });
+  const calls = await undecided(t, () => Promise.all([unary("x"), stream("x")]));
+  assert.deepEqual(await calls.commit(), ["ordinary", ["x"]]);
+  const timed = await undecided(t, () => unary("x", { deadline: Date.now() + 50 }));
+  await assert.rejects(timed.result, { code: grpc.status.DEADLINE_EXCEEDED });
+  const cancel = () => new Promise((resolve) => client.unary("x", resolve).cancel());
+  assert.equal((await (await undecided(t, cancel)).result).code, grpc.status.CANCELLED);
+});
+
+test("work that outlives a call follows the outcome, or stays ordinary", async (t) => {
+  const pool = newPool(t);
+  let start, late;
+  const handler = ({ request }, respond) => {
+    late = new Promise((resolve) => (start = resolve)).then(() => pool.query(INSERT, [request]));
+    respond(null, "");
+  };
+  const { unary } = await connect(t, { unary: handler }, { server: { localByDefault: true } });
+  const call = (email) => unary(email).then(() => start());
+  await transaction("test", () => call("outliving committed")).then(() => late);
+  await local(() => call("outliving ordinary")).then(() => late);
+  await rolledBack(() => call("outliving undone").then(() => void late.catch(() => {})));
+  await assert.rejects(late, { code: "0A000" });
+  assert.deepEqual(await emails("outliving"), ["outliving committed", "outliving ordinary"]);
 });
 
 test("localByDefault does not cover a caller that has lost its context", async (t) => {

@@ -20,14 +20,12 @@ import {
 } from "./mysql.js";
 import { checkRush } from "./rush.js";
 import {
-  detached,
   direct as directPg,
   eventually,
   gate,
   heedlessFetch as fetch,
   newPool as newPgPool,
   rolledBack,
-  saying,
   serve,
   STILL_OPEN,
   STILL_RUNNING,
@@ -67,17 +65,6 @@ for (const [name, open] of Object.entries(LIBRARIES)) {
       // The one connection has not kept the transaction that failed.
       await run(insert(`${id} later`));
       await awaitEmails(id, [`${id} later`]);
-    });
-
-    test("a task that outlives its transaction can only read, except in local", async (t) => {
-      const { run } = await open(t, 1);
-      const id = randomUUID();
-      await detached(async () => {
-        await run("SELECT 1");
-        await assert.rejects(async () => await run(insert(id)), saying(/accede: /));
-        await local(() => run(insert(`${id} local`)));
-      });
-      assert.deepEqual(await emails(id), [`${id} local`]);
     });
 
     test("a response inside a local transaction depends on how that ends", async (t) => {

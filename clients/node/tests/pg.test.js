@@ -11,9 +11,9 @@ import {
   awaitEmails,
   checkXidsStayApart,
   connectionString,
+  detached,
   direct,
   emails,
-  gate,
   INSERT,
   locally,
   newPool,
@@ -163,23 +163,14 @@ test("a local read, or a write that has ended, does not prevent the commit", asy
   await awaitEmails("read", ["read kept"]);
 });
 
-test("a task that outlives its transaction reads, cannot write, and begins its own", async (t) => {
+test("a task that outlives a rollback reads, cannot write, and begins its own", async (t) => {
   // Without `required`, a write without an XID would succeed.
   const pool = newPool(t, { connectionString: process.env.ACCEDE_TEST_PROXY_URL });
-  const ended = gate();
-  let late;
-  await transaction("test", (xid) => {
-    late = ended.then(async () => {
-      await pool.query("SELECT FROM customer");
-      await assert.rejects(pool.query(INSERT, ["late refused"]), { code: "0A000" });
-      await transaction("late", (own) => {
-        assert.notEqual(own, xid);
-        return pool.query(INSERT, ["late own"]);
-      });
-    });
+  await detached(async () => {
+    await pool.query("SELECT FROM customer");
+    await assert.rejects(pool.query(INSERT, ["late refused"]), { code: "0A000" });
+    await transaction("late", () => pool.query(INSERT, ["late own"]));
   });
-  ended.open();
-  await late;
   assert.deepEqual(await emails("late"), ["late own"]);
 });
 

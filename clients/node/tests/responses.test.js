@@ -308,24 +308,3 @@ test("a response waits for a retry that is pausing", async (t) => {
   });
   assert.deepEqual([await ask(url), await emails("retried")], ["200 ", ["retried"]]);
 });
-
-test("localByDefault ends with the request's work", async (t) => {
-  const pool = newPool(t);
-  const [committed, later] = [gate(), gate()];
-  let leaked;
-  const handler = async (_, response) => {
-    leaked = later.then(() => pool.query(INSERT, ["ordinary leaked"]));
-    await locally(pool, async (client) => {
-      await client.query(INSERT, ["ordinary 1"]);
-      await once(response.end(), "close");
-      await sleep(20);
-      await client.query(INSERT, ["ordinary 2"]);
-    }).finally(committed.open);
-  };
-  await fetch(await serveJoined(t, handler, { localByDefault: true }));
-  await committed;
-  await sleep(20);
-  later.open();
-  await assert.rejects(leaked, { code: "0A000" });
-  assert.deepEqual(await emails("ordinary"), ["ordinary 1", "ordinary 2"]);
-});

@@ -48,7 +48,7 @@ function stepOf({ label, after, attempts, forward }) {
 
 function nameOf(error) {
   if (error instanceof accede.RolledBackError) return `${error.name}:${error.code}`;
-  if (error instanceof accede.AccedeError) return error.name;
+  if (error instanceof accede.AccedeError && error.name !== "Error") return error.name;
   return error.severity ? error.code : "failed";
 }
 
@@ -105,6 +105,20 @@ function interpreter(request, notes, unfinished) {
     local: (steps) => accede.local(() => run(steps)),
     retry: (steps) => accede.retry(() => run(steps)),
     catch: (steps) => run(steps).catch((error) => notes.push(nameOf(error))),
+    later(url, steps) {
+      const report = (body) => globalThis.fetch(url, { method: "POST", body: JSON.stringify(body) });
+      const notes = [];
+      void report({})
+        .then(() => interpreter(request, notes, [])(steps).catch(nameOf))
+        .then((error) => report({ notes, error }));
+    },
+    async after_block(xid, steps) {
+      let release;
+      const hasEnded = new Promise((resolve) => (release = resolve));
+      const [task] = await accede.withXid(xid, async () => [hasEnded.then(() => run(steps))]);
+      release();
+      await task;
+    },
     lose: (steps) => withoutContext(() => run(steps)),
   };
   async function run(steps) {

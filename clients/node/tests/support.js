@@ -3,7 +3,7 @@ import { randomUUID } from "node:crypto";
 import { on, once } from "node:events";
 import { createServer } from "node:http";
 import { text } from "node:stream/consumers";
-import { setTimeout as sleep } from "node:timers/promises";
+import { setImmediate as nextTurn, setTimeout as sleep } from "node:timers/promises";
 import { inspect } from "node:util";
 
 import { instrumentPg, local, middleware, transaction, xidHeaders } from "accede";
@@ -95,12 +95,39 @@ export async function rolledBack(work) {
   });
 }
 
-/** Runs the work in the context of a transaction that has committed. */
+/** Runs the work in the context of a transaction that has rolled back. */
 export async function detached(work) {
   const ended = gate();
-  const [result] = await transaction("test", () => [ended.then(work)]);
+  let result;
+  await rolledBack(() => void (result = ended.then(work)));
   ended.open();
   return result;
+}
+
+/**
+ * Starts the work after the response to a request, whose transaction stays undecided. `commit` and
+ * `rollBack` decide it, and resolve to the work's result.
+ */
+export async function undecided(t, work) {
+  const [begun, responded, decided] = [gate(), gate(), gate()];
+  let result;
+  const url = await serveJoined(t, (_, response) => {
+    result = responded.then(work);
+    result.catch(() => {});
+    response.end();
+  });
+  const ended = transaction("test", async (xid) => {
+    await heedlessFetch(url);
+    begun.open(xid);
+    if (!(await decided)) throw new Error("changed my mind");
+  }).catch(() => {});
+  const decide = (commits) => (decided.open(commits), ended);
+  t.after(() => decide(false));
+  const xid = await begun;
+  responded.open();
+  await nextTurn();
+  const [commit, rollBack] = [true, false].map((commits) => () => decide(commits).then(() => result));
+  return { xid, result, commit, rollBack };
 }
 
 /** Returns a function whose callers all continue in one tick, when `count` of them have come. */

@@ -1,0 +1,30 @@
+// Whether a `transaction` or a saga joins the transaction that its task has outlived.
+
+import { defaultCalls, Outcome } from "./calls.js";
+import { mustRefuse } from "./checks.js";
+import { currentScope } from "./context.js";
+import { RolledBackError, warnOnce } from "./errors.js";
+import { outcomeCheck } from "./late-work.js";
+import type { Scope } from "./scope.js";
+
+/** For late work. Resolves to `undefined` if `what` must begin a new transaction. */
+export async function scopeToJoin(what: string, signal?: AbortSignal): Promise<Scope | undefined> {
+  await outcomeCheck(signal);
+  signal?.throwIfAborted();
+  const scope = currentScope();
+  if (scope?.origin !== "withXid") return undefined;
+  const { xid, late } = scope;
+  if (late.outcome !== Outcome.ACTIVE && scope.isOver) {
+    const problem = `${what} does not join ${xid}, because the coordinator does not know that`;
+    if (late.outcome === "unknown") warnOnce("transaction after withXid", problem);
+    return undefined;
+  }
+  const problem =
+    `${what} starts in ${xid} after its withXid has returned, and may be undone with that; ` +
+    "await the task inside withXid, or start it inside local";
+  if (!mustRefuse("leak from withXid", problem)) return scope;
+  // A new transaction would survive the rollback of the one whose caller may await this task.
+  const state = await defaultCalls().tryRollBack(xid, problem);
+  if (state?.outcome === Outcome.COMMITTED) return undefined;
+  throw new RolledBackError(xid, "REQUESTED", problem);
+}
