@@ -1,6 +1,7 @@
 """What the tests share: the harness's servers, and ways to look at them."""
 
 import asyncio
+import contextvars
 import json
 import os
 import socket
@@ -22,6 +23,8 @@ from werkzeug.serving import make_server
 
 import accede.asyncpg
 import accede.psycopg
+import accede.wsgi
+from accede import _poller
 
 COORDINATOR = os.environ["ACCEDE_COORDINATOR"]
 PROXY_URL = os.environ["ACCEDE_TEST_PROXY_URL"]
@@ -166,6 +169,35 @@ def rolled_back():
         yield xid
         raise AbortError
     assert ended(xid)[0] == "ROLLED_BACK"
+
+
+def after_request(xid):
+    """Returns the context of a request that has responded."""
+
+    def app(environ, start_response):
+        contexts.append(contextvars.copy_context())
+        start_response("200 OK", [])
+        return []
+
+    contexts, environ = [], {"REQUEST_METHOD": "POST", "HTTP_X_ACCEDE_XID": xid}
+    accede.wsgi.XidMiddleware(app)(environ, lambda *head: None)
+    return contexts[0]
+
+
+def await_late_work(xid):
+    """Returns once a task waits for this transaction's decision."""
+    wait_for(lambda: getattr(_poller.poller._waiting.get(xid), "decision", None))
+
+
+def run_late(work, commits):
+    """Returns the result of late work, whose transaction is decided only once the work waits."""
+    coordinator = accede.Coordinator()
+    xid = coordinator.begin("caller")
+    with ThreadPoolExecutor(1) as thread:
+        result = thread.submit(after_request(xid).run, work)
+        await_late_work(xid)
+        coordinator.commit(xid) if commits else coordinator.roll_back(xid, "test")
+        return result.result()
 
 
 class Crowd:

@@ -170,22 +170,6 @@ async def test_a_running_statement_is_pending(connection, prefix):
 
 
 @on_both_async_drivers
-async def test_a_detached_task_reads_but_cannot_write(connection, prefix):
-    async def detached():
-        await ended.wait()
-        await connection.execute("SELECT 1")
-        await connection.execute(insert(prefix))
-
-    ended = asyncio.Event()
-    async with accede.transaction("test"):
-        task = asyncio.create_task(detached())
-    ended.set()
-    with pytest.raises((psycopg.Error, asyncpg.PostgresError)) as raised:
-        await task
-    assert raised.value.sqlstate == "0A000"
-
-
-@on_both_async_drivers
 async def test_retry_ends_at_the_deadline_and_at_rollback_only(connection, prefix):
     async def work():
         runs.append(1)

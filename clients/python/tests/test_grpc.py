@@ -1,7 +1,6 @@
 """Both kinds of client against both kinds of server, with all four kinds of call."""
 
 import asyncio
-import contextvars
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
@@ -9,7 +8,7 @@ from contextlib import suppress
 import grpc
 import pytest
 from grpc import StatusCode, aio
-from support import XID, connect, emails, insert, rolled_back, unique, wait_for
+from support import XID, connect, emails, insert, rolled_back, run_late, unique, wait_for
 
 import accede.grpc
 from accede._context import current_scope
@@ -243,11 +242,11 @@ def test_a_caller_has_written_if_its_call_has(call):
         assert scope.may_have_written == has_written
 
 
-def test_a_strict_client_sends_nothing_from_a_finished_scope(call):
-    with accede.transaction("test"):
-        leaked = contextvars.copy_context()
-    with pytest.raises(accede.UsageError, match="after_commit"):
-        leaked.run(call, "unary_unary", "")
+def test_a_late_call_is_ordinary_after_a_commit_and_refused_after_a_rollback(call):
+    with pytest.raises(grpc.RpcError, match="requires a transaction"):
+        run_late(lambda: call("unary_unary", ""), commits=True)
+    with pytest.raises(accede.UsageError, match="rolled back"):
+        run_late(lambda: call("unary_unary", ""), commits=False)
 
 
 def test_a_call_that_has_lost_its_context_cannot_write():

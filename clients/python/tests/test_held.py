@@ -104,8 +104,8 @@ def test_the_rollback_of_an_enclosing_savepoint_does_not_hide_the_error(engine, 
 
 
 @on_held_drivers
-def test_a_write_that_has_lost_or_outlived_its_xid_is_refused(engine, prefix):
-    with accede.transaction("test"):
+def test_a_write_that_has_lost_its_xid_or_outlived_a_rollback_is_refused(engine, prefix):
+    with rolled_back():
         late = accede.carry(save)
         with accede.use_xid(None), pytest.raises(DBAPIError, match="accede"):
             save(engine, f"{prefix}lost")

@@ -22,7 +22,16 @@ from starlette.applications import Starlette
 from starlette.middleware import Middleware
 from starlette.responses import StreamingResponse
 from starlette.routing import Route
-from support import OTHER_XID, XID, asgi_server, ended, http_server, wsgi_server
+from support import (
+    OTHER_XID,
+    XID,
+    asgi_server,
+    ended,
+    http_server,
+    rolled_back,
+    run_late,
+    wsgi_server,
+)
 
 import accede.aiohttp
 import accede.asgi
@@ -381,20 +390,21 @@ def recorder():
 
 
 @pytest.mark.parametrize("post", STRICT)
-def test_a_strict_client_sends_nothing_from_a_finished_scope(post, recorder):
+def test_a_late_call_follows_the_decision(post, recorder):
     url, arrived = recorder
-    with accede.transaction("test") as xid:
-        leaked = contextvars.copy_context()
-    with pytest.raises(accede.UsageError, match="after_commit"):
-        leaked.run(lambda: complete(post(url)))
-    leaked.run(lambda: complete(post(url, strict=False)))
-    assert [headers[HEADER] for headers in arrived] == [xid]
+    for strict in (True, False):
+        run_late(lambda strict=strict: complete(post(url, strict=strict)), commits=True)
+    with pytest.raises(accede.UsageError, match="rolled back"):
+        run_late(lambda: complete(post(url)), commits=False)
+    run_late(lambda: complete(post(url, strict=False)), commits=False)
+    assert [HEADER in headers for headers in arrived] == [False, False, True]
+    assert not any("x-accede-context" in headers for headers in arrived)
 
 
 def test_a_finished_scope_may_still_read():
     transport = httpx.MockTransport(lambda request: httpx.Response(200))
     client = accede.httpx.install(httpx.Client(transport=transport), strict=True)
-    with accede.transaction("test"):
+    with rolled_back():
         leaked = contextvars.copy_context()
     assert leaked.run(client.get, "http://127.0.0.1").status_code == 200
 

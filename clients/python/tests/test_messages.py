@@ -520,7 +520,7 @@ def test_a_global_transaction_needs_a_connection_that_joins_it():
                 record(session, str(uuid.uuid4()), "s")
     with accede.use_xid(XID), atomic("mariadb"), pytest.raises(MessageError, match="cannot join"):
         accede.django.publish("t", "", using="mariadb")
-    with accede.transaction("test"):
+    with rolled_back():
         late = accede.carry(accede.django.publish)
     with atomic(), pytest.raises(MessageError, match="outlived"):
         late("t", "")

@@ -204,21 +204,6 @@ async def test_only_a_write_makes_an_enclosing_transaction_pending(raw, prefix):
     assert (await raw.setting(), kept(prefix)) == ("", set())
 
 
-@on_drivers(autocommit=True)
-async def test_a_detached_task_reads_but_cannot_write(raw, prefix):
-    async def detached():
-        await ended.wait()
-        assert await raw.run(READ)
-        await raw.run(insert(prefix))
-
-    ended = asyncio.Event()
-    async with accede.transaction("test"):
-        task = asyncio.create_task(detached())
-    ended.set()
-    with pytest.raises(raw.connection.NotSupportedError, match="1235"):
-        await task
-
-
 @pytest.mark.parametrize("driver", ["pymysql", "MySQLdb"])
 def test_a_hooked_connection_closes_when_it_is_dropped(driver):
     async def main():

@@ -33,6 +33,7 @@ from support import (
 import accede.asgi
 import accede.sqlalchemy
 import accede.wsgi
+from accede._context import current_scope
 
 MIB = 1 << 20
 MARK = "x-accede-rollback-only"
@@ -438,18 +439,16 @@ def may_write():
     return False
 
 
-def test_local_by_default_ends_with_the_request_and_spares_a_lost_context(serve, client):
+def test_local_by_default_outlasts_the_request_and_spares_a_lost_context(serve, client):
     leaked = []
 
     def body():
         leaked.append(contextvars.copy_context())
-        with accede.local():
-            leaked.append(contextvars.copy_context())
         yield str(may_write()).encode()
 
     assert client.post(serve(body, {})).text == "True"
-    wait_for(lambda: not leaked[0].run(may_write))
-    assert leaked[1].run(may_write)
+    wait_for(lambda: leaked[0].run(current_scope).is_over)
+    assert leaked[0].run(may_write)
     assert client.post(serve(body, {}), headers={"x-accede-context": "none"}).text == "False"
 
 

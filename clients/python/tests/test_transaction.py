@@ -120,7 +120,7 @@ def test_a_finished_transaction_is_not_joined(caplog):
     second = leaked.run(with_block, accede.current_xid)
     assert second != first
     assert ended(second)[0] == "COMMITTED"
-    assert leaked.run(accede.outgoing_headers)["x-accede-xid"] == first
+    assert leaked.run(accede.outgoing_headers) == {}
     leaked.run(accede.roll_back_only, "too late")
     assert "too late" in caplog.text
 
@@ -274,16 +274,10 @@ def test_a_key_without_a_request_warns_once_or_is_refused(monkeypatch, caplog):
         keyed(lambda: 1)()
 
 
-def test_a_context_that_outlives_use_xid_begins_its_own_transaction():
-    with accede.use_xid(XID):
-        leaked = contextvars.copy_context()
-    assert leaked.run(with_block, accede.current_xid) != XID
-
-
 @pytest.mark.parametrize(
     "outer", [accede.transaction, lambda name: accede.use_xid(accede.Coordinator().begin(name))]
 )
-def test_an_unawaited_inner_transaction_prevents_the_commit(outer):
+def test_an_unawaited_inner_transaction_prevents_the_commit(outer, all_checks):
     async def main():
         with outer("outer"):
             task = asyncio.create_task(accede.transaction("inner")(asyncio.Event().wait)())

@@ -12,6 +12,7 @@ from ._checks import refuses
 from ._context import Function, Scope, current_scope, entered
 from ._coordinator import default_coordinator, rolled_back
 from ._deferred import is_generator_function, refuse_deferred
+from ._joined_scope import JoinedScope
 from ._work import check_conflict, refuse_abandoned_work
 from ._xid import parse_xid
 
@@ -59,7 +60,8 @@ def use_xid(xid: str | None) -> AbstractContextManager[None]:
     """Runs a `with` block in the transaction `xid` without committing it, or in none for None.
 
     A block that becomes rollback-only has no response to report that with. At its end it rolls the
-    transaction back, and raises RolledBackError unless it raises something else.
+    transaction back, and raises RolledBackError unless it raises something else. A task that
+    outlives the block stays in the transaction until that is decided, unless ACCEDE_CHECKS=all.
     """
     if xid is None:
         outer = current_scope()
@@ -70,7 +72,7 @@ def use_xid(xid: str | None) -> AbstractContextManager[None]:
 
 @contextmanager
 def _joined(xid: str) -> Iterator[None]:
-    outer, scope = current_scope(), Scope(xid)
+    outer, scope = current_scope(), JoinedScope(xid)
     is_inside = outer.xid == xid and not outer.is_over
     try:
         with nullcontext() if is_inside else entered(scope):

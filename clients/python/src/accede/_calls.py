@@ -28,11 +28,7 @@ class Call(Work):
         self.join(self._scope)
         if self._scope.is_finished and not may_be_late:
             self.end(committed=True)
-            raise UsageError(
-                f"the call {name} was not sent, because this code has outlived its part in the "
-                f"global transaction {self._scope.xid}; make it in accede.after_commit or "
-                "accede.local"
-            )
+            raise UsageError(self._scope.note_refusal(f"make the call {name}"))
         if not may_be_late:
             self.forbid_retry(self._scope, f"the call {name}")
 

@@ -11,9 +11,9 @@ from enum import Enum, IntEnum, auto
 from typing import Any
 from weakref import WeakKeyDictionary
 
-from ._context import Scope, attempts, current_scope
+from ._context import Scope, attempts, current_scope, inherited_scope
 from ._enclosing import note_local_transaction
-from ._sql_errors import is_conflict, is_definite
+from ._sql_errors import is_conflict, is_definite, is_refused_write
 from ._sql_text import is_one_select
 from ._waiting import in_thread
 from ._work import Work
@@ -116,6 +116,11 @@ class Link:
     def state(self) -> State:
         raise NotImplementedError
 
+    def is_between_transactions(self) -> bool:
+        """Whether late work may wait here. The running statement may be another task's."""
+        state, local = self.state(), self.local
+        return state is State.IDLE or (state is State.BUSY and local is not None and local.commits)
+
     def is_lost(self) -> bool:
         """Whether the driver has noticed a broken connection without telling the application."""
         return False
@@ -154,6 +159,9 @@ class Link:
             self._end(committed=False)
             local = self.local = LocalTransaction(self, commits=state is State.IDLE)
             note_local_transaction(local, lambda it: it._state() is not State.IDLE)
+        # Another task may have learned of the commit, but half of this must not become ordinary.
+        if (inherited := inherited_scope()).successor and local.joined in (inherited.xid, "closed"):
+            scope = inherited
         local.is_running = True
         local.statements += 1
         local.only_statement = statement if local.statements == 1 else None
@@ -181,6 +189,8 @@ class Link:
             local.commits = commits and self.state() is not State.FAILED
 
     def stop(self, error: BaseException | None) -> None:
+        if error is not None and self.told == "closed" and is_refused_write(error):
+            inherited_scope().note_refusal("write")
         if not (local := self.local):
             return
         state, local.has_just_failed = self.state(), error is not None

@@ -76,6 +76,12 @@ class Scope:
     result: bytes | None = None
     """What the commit stores for the idempotency key that the transaction has claimed."""
 
+    successor: Scope | None = None
+    """The `local` that replaces it for late work, once its transaction has committed."""
+    refusal: str | None = None
+    """Why late work will never be allowed to write."""
+    has_logged_refusal: bool = False
+
     @property
     def live_xid(self) -> str | None:
         """The transaction that new work would join.
@@ -88,9 +94,40 @@ class Scope:
     def may_have_written(self) -> bool:
         return bool(self.unanswered_calls) or self.has_written
 
+    @property
+    def is_settled(self) -> bool:
+        return bool(self.successor or self.refusal)
+
+    def settle(self, refusal: str | None) -> None:
+        """Decides what becomes of late work. No refusal means that the transaction committed."""
+        if not self.is_settled:
+            self.is_finished, self.refusal = True, refusal
+            self.successor = None if refusal else Scope(is_local=True)
+
+    def why_closed(self) -> str:
+        return self.refusal or (
+            "it could not wait for the decision in an open local transaction, or in a synchronous "
+            "call on an event loop"
+        )
+
+    def note_refusal(self, attempt: str) -> str:
+        """Returns the error's text. Logs it too, because late work may have nobody to raise to."""
+        if not self.is_over:
+            return (
+                f"this code has outlived its part in the global transaction {self.xid}, so it "
+                f"cannot {attempt}; do that before the response is sent, or in accede.after_commit"
+            )
+        text = (
+            f"a task that outlived transaction {self.xid} tried to {attempt}, which was refused "
+            f"because {self.why_closed()}"
+        )
+        if not self.has_logged_refusal:
+            self.has_logged_refusal = True
+            log.warning("%s", text)
+        return text
+
     def end(self) -> None:
-        """Ends a transaction's or request's scope, including the `local` of `local_by_default`."""
-        self.is_finished, self.is_over, self.is_local = self.xid is not None, True, False
+        self.is_finished, self.is_over = self.xid is not None, True
         # A transaction that began here stays admitted until it is decided.
         if self.hooks is None:
             self.leave_pools()
@@ -114,8 +151,9 @@ class Scope:
     @property
     def reads(self) -> str:
         """The value of `accede.reads`. Inside a transaction, `local` would wait for its own XID."""
-        is_enclosed = self.enclosing is not None and not self.enclosing.is_over
-        return "nowait" if self.is_local and (self.is_safe_request or is_enclosed) else "wait"
+        is_enclosed = self.enclosing is not None and self.enclosing.live_xid is not None
+        is_safe_request = self.is_safe_request and not self.is_over
+        return "nowait" if self.is_local and (is_safe_request or is_enclosed) else "wait"
 
     def roll_back_only(self, reason: str) -> None:
         if self.is_finished:
@@ -132,14 +170,19 @@ class Scope:
 
 _OUTSIDE = Scope()
 _current: ContextVar[Scope] = ContextVar("accede", default=_OUTSIDE)
-current_scope = _current.get
+inherited_scope = _current.get
 innermost_lock: ContextVar[HeldLock | None] = ContextVar("accede_lock", default=None)
 attempts: ContextVar[tuple[Attempt, ...]] = ContextVar("accede_attempts", default=())
 
 
+def current_scope() -> Scope:
+    scope = _current.get()
+    return scope.successor or scope
+
+
 def current_xid() -> str | None:
     """Returns the XID of the running task or thread, or None outside a transaction."""
-    return _current.get().xid
+    return current_scope().xid
 
 
 @contextmanager

@@ -41,8 +41,15 @@ class Verdict:
     is_retryable: bool
     code: str
     detail: str
+    is_final: bool
+    """It is decided, and the rows show that or are stuck."""
     is_undone: bool = False
     """It has rolled back, and its rows were seen to be restored."""
+
+    @property
+    def refusal(self) -> str | None:
+        """Why late work cannot write after this decision."""
+        return None if self.outcome is Outcome.COMMITTED else "that transaction rolled back"
 
 
 # Seconds for which each call is retried. A commit outlasts a restart or a change of leader, whereas
@@ -53,6 +60,7 @@ _MIN_ATTEMPT_SECONDS = 2.0
 _FIRST_PAUSE_SECONDS = 0.02
 _MAX_PAUSE_SECONDS = 1.0
 _MAX_REASON_BYTES = 512
+_ENDS_OF_UNDO = ("STATUS_ROLLED_BACK", "STATUS_STUCK")
 _OUTCOMES: dict[object, Outcome] = {
     "DECISION_COMMIT": Outcome.COMMITTED,
     "DECISION_ROLL_BACK": Outcome.ROLLED_BACK,
@@ -185,7 +193,7 @@ class Coordinator:
         if seconds <= 0:
             return response.get("status") == "STATUS_ROLLED_BACK"
         give_up, waits = time.monotonic() + seconds, pauses(0.002, 0.2)
-        while response.get("status") not in ("STATUS_ROLLED_BACK", "STATUS_STUCK"):
+        while response.get("status") not in _ENDS_OF_UNDO:
             pause = next(waits)
             left = give_up - time.monotonic() - pause
             if left <= 0:
@@ -293,9 +301,12 @@ def _outcome(response: dict[str, Any]) -> Outcome:
 
 def verdict_of(response: dict[str, Any]) -> Verdict:
     reason = response.get("reason") or {}
+    outcome, is_hidden = _outcome(response), bool(response.get("hidden"))
+    is_final = outcome is Outcome.COMMITTED or response.get("status") in _ENDS_OF_UNDO
     return Verdict(
-        _outcome(response),
-        is_hidden=bool(response.get("hidden")),
+        outcome,
+        is_hidden=is_hidden,
+        is_final=is_final and not is_hidden,
         is_retryable=bool(response.get("retryable")),
         code=reason.get("code", "CODE_UNSPECIFIED"),
         detail=reason.get("detail", ""),

@@ -13,6 +13,7 @@ from ._batches import batch
 from ._bypass import guard_for
 from ._connection import ENDING, LIBPQ_STATES, Link, Query, State, links
 from ._context import current_scope
+from ._late_work import learn_decision
 
 _STATEMENTS = ("execute", "executemany", "callproc", "copy_expert", "copy_from", "copy_to")
 _FETCHES = ("fetchone", "fetchmany", "fetchall", "scroll", "__next__")
@@ -77,6 +78,9 @@ class DbApiLink(Link):
     def state(self) -> State:
         return State.OPEN if self._has_begun else State.IDLE
 
+    def is_between_transactions(self) -> bool:
+        return self._is_idle()
+
     def probe(self) -> object:
         return self._value_of(self.question)
 
@@ -85,9 +89,11 @@ class DbApiLink(Link):
         self._has_begun = False
 
     def run(self, statement: Callable[..., Any], *args: Any, **kwargs: Any) -> Any:
+        text = _text_of(statement, [*args, *kwargs.values()])
+        ending = ENDING.fullmatch(text) if isinstance(text, str) else None
+        if not ending and self.is_between_transactions():
+            learn_decision()
         with self.stopping(), batch(self._driver()):
-            text = _text_of(statement, [*args, *kwargs.values()])
-            ending = ENDING.fullmatch(text) if isinstance(text, str) else None
             if ending:
                 super().start_ending(commits=ending[1].upper() == "COMMIT")
             else:

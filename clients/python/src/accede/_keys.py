@@ -19,6 +19,7 @@ from ._coordinator import about
 from ._errors import BeginError, InProgressError, KeyReusedError, UsageError
 from ._fingerprint import fingerprint
 from ._json import NotJsonError, from_base64
+from ._late_work import learn_decision, learn_decision_async
 from ._member import CallError
 from ._results import Results
 from ._sql_errors import error_code
@@ -78,6 +79,7 @@ def keyed(function: Function, options: KeyOptions, around: Callable[[Any], Any])
         return _Request(options, key, request, results, is_async)
 
     def run(*args: Any, **kwargs: Any) -> Any:
+        learn_decision()
         if not (request := prepare(args, kwargs)):
             return plain(*args, **kwargs)
         try:
@@ -86,6 +88,7 @@ def keyed(function: Function, options: KeyOptions, around: Callable[[Any], Any])
             return duplicate.result
 
     async def run_async(*args: Any, **kwargs: Any) -> Any:
+        await learn_decision_async()
         if not (request := prepare(args, kwargs)):
             return await plain(*args, **kwargs)
         try:

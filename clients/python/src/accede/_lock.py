@@ -12,6 +12,7 @@ from ._context import Function, current_scope, innermost_lock
 from ._coordinator import Coordinator
 from ._errors import UsageError
 from ._held_lock import HeldLock, enclosing_coordinator, enclosing_lock
+from ._late_work import ask_for_decision, ask_for_decision_async
 from ._waiting import in_thread, seconds
 
 
@@ -59,6 +60,7 @@ class Lock:
         return decorate(function, self._new, "accede.lock")
 
     def __enter__(self) -> HeldLock:
+        ask_for_decision()
         self._prepare()._take(*self._how)
         return self._enter()
 
@@ -66,6 +68,7 @@ class Lock:
         self._leave()._release(has_failed=error is not None)
 
     async def __aenter__(self) -> HeldLock:
+        await ask_for_decision_async()
         held = self._prepare()
         taken = in_thread(lambda: held._take(*self._how))
 

@@ -80,10 +80,7 @@ def check_joins(driver: object) -> None:
     if scope.xid is None:
         return
     if scope.is_finished:
-        raise MessageError(
-            f"this code has outlived its part in the global transaction {scope.xid}; handle the "
-            "message before the function returns or the response is sent, or use accede.local"
-        )
+        raise MessageError(scope.note_refusal("publish or receive a message"))
     # A hooked connection sends every statement under its caller's XID.
     if not link_of(driver):
         raise MessageError(

@@ -17,11 +17,13 @@ from ._bypass import MySqlGuard, refusal
 from ._connection import Found, Link, State
 from ._context import Scope, current_xid
 from ._databases import note_connection
+from ._late_work import learn_decision, learn_decision_async
 from ._sql_errors import is_conflict, is_definite, mysql_number
 from ._sql_text import Effect, count_until_commit
 
 # These need no XID, and the proxy would refuse another one in the transaction that they end.
-_CONTROL = {Effect.BEGIN, Effect.COMMIT, Effect.ROLLBACK, Effect.LEAVE_SAVEPOINT}
+_ENDINGS = {Effect.COMMIT, Effect.ROLLBACK, Effect.LEAVE_SAVEPOINT}
+_CONTROL = {Effect.BEGIN, *_ENDINGS}
 _AFTER_A_CONFLICT = {Effect.NONE, Effect.LEAVE_SAVEPOINT}
 _FOUND = {
     Effect.READ: Found.NOTHING,
@@ -114,6 +116,8 @@ class MySqlLink(Link):
         """Makes one call of the driver. Without effects, that may still switch autocommit."""
         if self._is_connecting:
             return await _result_of(call)
+        if not _ENDINGS.issuperset(effects) and self.is_between_transactions():
+            await _result_of(learn_decision_async if self._is_async else learn_decision)
         with self._alone():
             if not self._has_asked and _CONTROL.issuperset(effects):
                 return await self._followed(effects, call)

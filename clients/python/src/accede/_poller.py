@@ -1,4 +1,4 @@
-"""Asks for the outcomes that hooks wait for, and runs those hooks."""
+"""Asks for the outcomes that hooks and late work wait for, and runs those hooks."""
 
 from __future__ import annotations
 
@@ -10,11 +10,12 @@ import threading
 import time
 from collections import deque
 from collections.abc import Iterator
+from concurrent.futures import Future
 from contextlib import suppress
 from dataclasses import dataclass, field
 
 from ._context import log
-from ._coordinator import Coordinator, Outcome, default_coordinator
+from ._coordinator import Coordinator, Outcome, Verdict, default_coordinator
 from ._hook import Hook
 from ._member import CallError
 from ._waiting import pauses
@@ -22,6 +23,9 @@ from ._waiting import pauses
 _SECONDS_AFTER_DEADLINE = 10 * 60
 _SECONDS_WITHOUT_DEADLINE = 24 * 60 * 60
 _SECONDS_PER_CALL = 3.0
+_SECONDS_OF_SILENCE = 10
+# The undo may need a lock that the waiting task holds on another connection.
+_SECONDS_FOR_UNDO = 10
 _SECONDS_BETWEEN_WARNINGS = 60
 _SECONDS_AT_EXIT = 2
 _MAX_RUNNERS = 8
@@ -35,6 +39,10 @@ class _Waiting:
     hooks: list[Hook] = field(default_factory=list)
     outcome: Outcome = Outcome.ACTIVE
     pauses: Iterator[float] = field(default_factory=lambda: pauses(0.01, 1))
+    decision: Future[str | None] | None = None
+    """Set while late work waits. Its result is for `Scope.settle`."""
+    silent_since: float = 0.0
+    undo_deadline: float = math.inf
 
 
 class Poller:
@@ -55,23 +63,38 @@ class Poller:
         self, xid: str, deadline: float | None, coordinator: Coordinator | None, hooks: list[Hook]
     ) -> None:
         with self._changed:
-            if xid not in self._waiting:
-                give_up = time.monotonic() + _SECONDS_WITHOUT_DEADLINE
-                if deadline is not None:
-                    give_up = deadline + _SECONDS_AFTER_DEADLINE
-                self._waiting[xid] = _Waiting(xid, coordinator, give_up)
-                self._ask_later(self._waiting[xid])
-            self._waiting[xid].hooks += hooks
+            self._entry(xid, deadline, coordinator).hooks += hooks
             self.count += len(hooks)
-            if not self._is_polling:
-                threading.Thread(target=self._poll, name="accede-poller", daemon=True).start()
-                self._is_polling = True
-            self._changed.notify_all()
+
+    def watch(
+        self, xid: str, deadline: float | None, coordinator: Coordinator | None
+    ) -> Future[str | None]:
+        """Completes once the rows show the decision, or that cannot be learned."""
+        with self._changed:
+            waiting = self._entry(xid, deadline, coordinator)
+            if waiting.decision is None:
+                waiting.decision, waiting.silent_since = Future(), time.monotonic()
+                # A waiter that is canceled must not cancel it for the others.
+                waiting.decision.set_running_or_notify_cancel()
+            return waiting.decision
 
     def drain(self) -> None:
         with self._changed:
             if not self._changed.wait_for(lambda: not self.count, _SECONDS_AT_EXIT):
                 log.error("the process is exiting, so %d commit hooks are lost", self.count)
+
+    def _entry(self, xid: str, deadline: float | None, coordinator: Coordinator | None) -> _Waiting:
+        if xid not in self._waiting:
+            give_up = time.monotonic() + _SECONDS_WITHOUT_DEADLINE
+            if deadline is not None:
+                give_up = deadline + _SECONDS_AFTER_DEADLINE
+            self._waiting[xid] = _Waiting(xid, coordinator, give_up)
+            self._ask_later(self._waiting[xid])
+        if not self._is_polling:
+            threading.Thread(target=self._poll, name="accede-poller", daemon=True).start()
+            self._is_polling = True
+        self._changed.notify_all()
+        return self._waiting[xid]
 
     def _ask_later(self, waiting: _Waiting) -> None:
         heapq.heappush(self._schedule, (time.monotonic() + next(waiting.pauses), waiting.xid))
@@ -80,14 +103,17 @@ class Poller:
         while waiting := self._next_due():
             hopeless = self._ask(waiting)
             with self._changed:
-                if waiting.outcome is Outcome.ACTIVE and not hopeless:
+                if hopeless:
+                    self._release(waiting, f"its outcome is unknown: {hopeless}")
+                hooks_wait = waiting.hooks and waiting.outcome is Outcome.ACTIVE
+                if waiting.decision or (hooks_wait and not hopeless):
                     self._ask_later(waiting)
                     continue
                 del self._waiting[waiting.xid]
-                if waiting.outcome is Outcome.ACTIVE:
+                if hooks_wait:
                     log.error("dropped the hooks of transaction %s: %s", waiting.xid, hopeless)
                     self._count_off(waiting)
-                else:
+                elif waiting.hooks:
                     self._start_running(waiting)
 
     def _next_due(self) -> _Waiting | None:
@@ -106,6 +132,7 @@ class Poller:
         try:
             coordinator = waiting.coordinator or default_coordinator()
             verdict = coordinator._poll(waiting.xid, _SECONDS_PER_CALL)
+            self._release_answered(waiting, verdict)
             if verdict.is_hidden:
                 hopeless = "it has committed, but its rows are still not visible"
             else:
@@ -113,7 +140,8 @@ class Poller:
         except Exception as error:
             if isinstance(error, CallError) and error.is_unknown_xid:
                 return str(error)
-            if time.monotonic() - self._warned > _SECONDS_BETWEEN_WARNINGS:
+            self._release_unanswered(waiting, error)
+            if waiting.hooks and time.monotonic() - self._warned > _SECONDS_BETWEEN_WARNINGS:
                 self._warned = time.monotonic()
                 log.warning(
                     "the hooks of transaction %s need its outcome from ACCEDE_COORDINATOR: %s",
@@ -121,6 +149,30 @@ class Poller:
                     error,
                 )
         return hopeless if time.monotonic() > waiting.give_up else None
+
+    def _release(self, waiting: _Waiting, refusal: str | None) -> None:
+        with self._changed:
+            if decision := waiting.decision:
+                waiting.decision = None
+                decision.set_result(refusal)
+
+    def _release_answered(self, waiting: _Waiting, verdict: Verdict) -> None:
+        now = waiting.silent_since = time.monotonic()
+        if verdict.outcome is Outcome.ROLLED_BACK:
+            waiting.undo_deadline = min(waiting.undo_deadline, now + _SECONDS_FOR_UNDO)
+        if verdict.is_final or now > waiting.undo_deadline:
+            self._release(waiting, verdict.refusal)
+
+    def _release_unanswered(self, asked: _Waiting, error: Exception) -> None:
+        refusal = f"its outcome is unknown: {error}"
+        if isinstance(error, CallError) and not error.passing:
+            self._release(asked, refusal)
+        # Not only the one that was asked for, because each question may take seconds to fail.
+        with self._changed:
+            for waiting in self._waiting.values():
+                is_overdue = time.monotonic() - waiting.silent_since > _SECONDS_OF_SILENCE
+                if is_overdue and waiting.coordinator is asked.coordinator:
+                    self._release(waiting, refusal)
 
     def _start_running(self, decided: _Waiting) -> None:
         self._decided.append(decided)

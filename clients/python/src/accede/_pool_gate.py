@@ -16,6 +16,7 @@ from ._checks import warn_once
 from ._context import Scope, current_scope
 from ._coordinator import default_coordinator
 from ._errors import PoolTimeoutError
+from ._late_work import wait_for_decision, wait_for_decision_async, without_waiting
 from ._pool_queue import Checkout, PoolQueue
 from ._waiting import running_loop
 from ._worker_threads import uncounted_thread
@@ -30,8 +31,11 @@ _MAX_REPORTED = 10_000
 class PoolGate:
     """Stands before one pool. Threads and event loops can share it.
 
-    The pool's hook calls `enter` before a checkout. It gives the result to `leave` when the
-    checkout has failed, or its connection is back. None stands for a checkout that is not counted.
+    The pool's hook calls `enter`, and then gets a connection inside `taking`. It gives the result
+    of `enter` to `leave` when the connection is back. None is a checkout that is not counted.
+
+    Late work waits in `enter`. If its scope ends only during the checkout, the hook must return
+    the connection and start again, or such waiters could occupy the whole pool.
     """
 
     def __init__(self, kind: str, size: Callable[[], int]) -> None:
@@ -42,19 +46,21 @@ class PoolGate:
         self._is_reporting = False
 
     def enter(self) -> Checkout | None:
+        wait_for_decision()
         # A wait on an event loop would stop the transactions that it waits for.
         checkout = None if running_loop() else self._add()
         if checkout and not checkout.passed.done():
-            with self.leaving_on_error(checkout), uncounted_thread():
+            with self.taking(checkout), uncounted_thread():
                 wait([checkout.passed], self._start_waiting(checkout))
                 self._check_passed(checkout)
         return checkout
 
     async def enter_async(self) -> Checkout | None:
+        await wait_for_decision_async()
         checkout = self._add()
         if checkout and not checkout.passed.done():
             passed = asyncio.wrap_future(checkout.passed)
-            with self.leaving_on_error(checkout):
+            with self.taking(checkout):
                 await asyncio.wait([passed], timeout=self._start_waiting(checkout))
                 self._check_passed(checkout)
         return checkout
@@ -64,9 +70,10 @@ class PoolGate:
             self._change(lambda: self._queue.remove(checkout))
 
     @contextmanager
-    def leaving_on_error(self, checkout: Checkout | None) -> Iterator[None]:
+    def taking(self, checkout: Checkout | None) -> Iterator[None]:
         try:
-            yield
+            with without_waiting():
+                yield
         except BaseException:
             self.leave(checkout)
             raise

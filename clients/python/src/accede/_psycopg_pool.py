@@ -6,7 +6,9 @@ import inspect
 import threading
 from typing import Any
 
+from ._late_work import must_wait
 from ._pool_gate import PoolGate
+from ._waiting import running_loop
 
 _KEY = "_accede_checkout"
 # Django creates its pool in whichever threads need it first.
@@ -25,15 +27,21 @@ def _route_through(gate: PoolGate, pool: Any) -> None:
     take, give_back = pool.getconn, pool.putconn
 
     def getconn(*args: Any, **kwargs: Any) -> Any:
-        with gate.leaving_on_error(checkout := gate.enter()):
+        with gate.taking(checkout := gate.enter()):
             connection = take(*args, **kwargs)
         setattr(connection, _KEY, checkout)
+        if must_wait() and not running_loop():
+            putconn(connection)
+            return getconn(*args, **kwargs)
         return connection
 
     async def getconn_async(*args: Any, **kwargs: Any) -> Any:
-        with gate.leaving_on_error(checkout := await gate.enter_async()):
+        with gate.taking(checkout := await gate.enter_async()):
             connection = await take(*args, **kwargs)
         setattr(connection, _KEY, checkout)
+        if must_wait():
+            await putconn_async(connection)
+            return await getconn_async(*args, **kwargs)
         return connection
 
     def putconn(conn: Any) -> None:

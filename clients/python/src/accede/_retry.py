@@ -122,6 +122,9 @@ class _LocalRetries(Retries):
         self._pauses = pauses(0.005, 0.25)
 
     def pause_after(self, error: Exception) -> float | None:
+        # Late work has become ordinary during the attempt.
+        if successor := self._scope.successor:
+            self._scope, self._give_up = successor, time.monotonic() + _SECONDS_WITHOUT_DEADLINE
         if self._scope.rollback_reason is not None or not self.is_conflict(error):
             return None
         # First, so that another thread's call is either seen here or refused.

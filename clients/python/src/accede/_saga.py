@@ -14,6 +14,7 @@ from ._coordinator import Coordinator, Outcome, about, request_id, rolled_back, 
 from ._errors import ActionError, OutcomeUnknownError
 from ._held_lock import begin, enclosing_coordinator
 from ._json import from_base64, to_base64
+from ._late_work import learn_decision, learn_decision_async
 from ._member import CallError
 from ._remote_work import RemoteWork, base_url, check_name, encoded, refuse_enclosing_writes
 from ._waiting import in_thread, seconds
@@ -71,6 +72,7 @@ def run_saga(
     If a step fails, the earlier ones are canceled. Inside a transaction, the saga is part of that,
     and has its timeout. Raises BeginError, ActionError, RolledBackError or OutcomeUnknownError.
     """
+    learn_decision()
     return _Saga(name, steps, timeout, coordinator).run()
 
 
@@ -82,6 +84,13 @@ def run_saga_async(
     coordinator: Coordinator | None = None,
 ) -> Coroutine[Any, Any, dict[str, Any]]:
     """Like `run_saga`, for asyncio. Canceling it stops the saga only inside a transaction."""
+
+    async def run_late() -> dict[str, Any]:
+        await learn_decision_async()
+        return await _Saga(name, steps, timeout, coordinator).run_async()
+
+    if current_scope().is_over:
+        return run_late()
     return _Saga(name, steps, timeout, coordinator).run_async()
 
 

@@ -36,6 +36,10 @@ def is_conflict(error: BaseException) -> bool:
     return sqlstate(error) in _CONFLICTS or mysql_number(error) in _MYSQL_CONFLICTS
 
 
+def is_refused_write(error: BaseException) -> bool:
+    return sqlstate(error) in ("0A000", "25006") or mysql_number(error) in (1235, 1792)
+
+
 def is_definite(error: BaseException) -> bool:
     """Whether the statement is known to have failed, unlike after a timeout or a disconnection."""
     if number := mysql_number(error):

@@ -10,8 +10,11 @@ from weakref import WeakKeyDictionary
 
 from sqlalchemy import Connection, bindparam, event, text
 from sqlalchemy.orm import Session, scoped_session
+from sqlalchemy.util import await_only
 
+from ._connection import link_of
 from ._context import current_xid
+from ._late_work import learn_decision, learn_decision_async
 from ._messages import (
     Row,
     check_joins,
@@ -120,7 +123,13 @@ def _connection(local: _Local) -> Connection:
         connection.begin()
     if autocommits(connection):
         raise no_transaction("use an isolation level other than AUTOCOMMIT")
-    check_joins(connection.connection.driver_connection)
+    driver = connection.connection.driver_connection
+    if (link := link_of(driver)) is None or link.is_between_transactions():
+        if connection.dialect.is_async:
+            await_only(learn_decision_async())
+        else:
+            learn_decision()
+    check_joins(driver)
     return connection
 
 

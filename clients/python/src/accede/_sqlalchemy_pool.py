@@ -6,24 +6,30 @@ from typing import Any
 
 from sqlalchemy.util import await_only
 
+from ._late_work import must_wait
 from ._pool_gate import PoolGate
+from ._waiting import running_loop
 
 _KEY = "accede_checkout"
 
 
 def add_gate(pool: Any) -> Any:
     """Returns the pool. Events would not do, because none comes before the pool's own wait."""
-    if getattr(pool, "_max_overflow", -1) < 0 or hasattr(pool, "_accede_gate"):
+    if hasattr(pool, "_accede_gate"):
         return pool
-    size = pool.size() + pool._max_overflow
+    # The gate of a pool without a limit only makes late work wait.
+    size = pool.size() + pool._max_overflow if getattr(pool, "_max_overflow", -1) >= 0 else 0
     gate = pool._accede_gate = PoolGate(f"sqlalchemy.{type(pool).__name__}", lambda: size)
     take, give_back, recreate = pool.connect, pool._do_return_conn, pool.recreate
 
     def connect() -> Any:
         checkout = await_only(gate.enter_async()) if pool._is_asyncio else gate.enter()
-        with gate.leaving_on_error(checkout):
+        with gate.taking(checkout):
             connection = take()
         connection.record_info[_KEY] = checkout
+        if must_wait() and (pool._is_asyncio or not running_loop()):
+            connection.close()
+            return connect()
         return connection
 
     def return_connection(record: Any) -> None:

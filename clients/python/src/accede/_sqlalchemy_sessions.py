@@ -17,7 +17,7 @@ from sqlalchemy.orm import (
 )
 from sqlalchemy.orm.attributes import instance_state
 
-from ._context import Scope, current_scope, current_xid
+from ._context import Scope, current_scope, inherited_scope
 from ._enclosing import note_local_transaction
 from ._errors import UsageError
 from ._work import Work
@@ -154,7 +154,7 @@ def _before_flush(session: Session, context: object, instances: object) -> None:
     for instance in (*session.new, *session.deleted, *session.dirty):
         state = instance_state(instance)
         xid = changes.xids.get(state)
-        is_foreign = xid not in (None, current_xid())
+        is_foreign = xid not in (None, inherited_scope().xid)
         if is_foreign and _is_unflushed(session, state) and _any_is_hooked(session, [instance]):
             raise UsageError(
                 f"this session cannot flush outside the global transaction {xid}, in which a "

@@ -17,7 +17,9 @@ from ._context import Function, Scope, carry, current_scope, entered
 from ._coordinator import Coordinator, Outcome, Verdict, rolled_back
 from ._errors import UsageError, describe
 from ._held_lock import begin, enclosing_coordinator
+from ._joined_scope import JoinedScope
 from ._keys import ARGUMENTS, Key, KeyOptions, keyed
+from ._late_work import learn_decision, learn_decision_async
 from ._rerun import rerunning
 from ._waiting import in_thread, seconds
 from ._work import (
@@ -110,6 +112,7 @@ class Transaction:
         return decorate(function, new, "accede.transaction")
 
     def __enter__(self) -> str:
+        learn_decision()
         return self._join() or self._enter(self._begin(), synchronously=True)
 
     def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
@@ -128,6 +131,7 @@ class Transaction:
             hooks.run()
 
     async def __aenter__(self) -> str:
+        await learn_decision_async()
         if joined := self._join():
             return joined
         begun = in_thread(carry(self._begin))
@@ -179,6 +183,8 @@ class Transaction:
                 "`with` statement"
             )
         self._scope = current_scope()
+        if isinstance(self._scope, JoinedScope):
+            self._scope.check_late_join(self._name)
         # First, so that a scope that is ending either sees this or is not joined.
         self._inner.join(self._scope)
         if not (xid := self._scope.live_xid):
@@ -247,6 +253,8 @@ class Transaction:
         # In this order, because another thread may be looking for hooks that are due.
         hooks.is_hidden = verdict.is_hidden
         self._verdict, hooks.outcome = verdict, verdict.outcome
+        if verdict.is_final or verdict.is_undone:
+            self._scope.settle(verdict.refusal)
 
 
 def _is_interruption(error: BaseException | None) -> bool:

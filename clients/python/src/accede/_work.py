@@ -162,9 +162,9 @@ def check_conflict(scope: Scope) -> None:
 
 
 def refuse_abandoned_work(scope: Scope) -> None:
-    """For `use_xid`, whose local transactions may still commit after its end."""
+    """For `use_xid`, whose work may still be awaited after its end."""
     for work, problem in pending(scope, at_end=True).items():
-        if work.counts_only_at_end:
+        if work.counts_only_at_end and refuses("abandoned work", problem):
             scope.roll_back_only(problem)
 
 

@@ -12,6 +12,7 @@ from ._calls import HttpCall, expect_response, heed_marks, note_lenient_request
 from ._context import Scope, current_scope
 from ._errors import UsageError
 from ._headers import write_headers
+from ._late_work import wait_for_decision_async
 from ._work import Work
 
 __all__ = ["install"]
@@ -28,6 +29,7 @@ def install(
 
     async def start(session: object, trace: Any, request: Any) -> None:
         trace.call = None
+        await wait_for_decision_async()
         if not strict:
             note_lenient_request(request.method, request.url)
         if write_headers(request.headers, strict) and strict:

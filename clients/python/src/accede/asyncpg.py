@@ -14,6 +14,7 @@ from ._bypass import Guard, guard_for
 from ._connection import ENDING, Found, Link, State, links
 from ._context import current_scope
 from ._databases import note_connection, note_database
+from ._late_work import learn_decision_async, must_wait
 from ._pool_gate import PoolGate
 
 __all__ = ["install"]
@@ -59,13 +60,16 @@ def _add_gate(pool: Any) -> None:
     gate = PoolGate("asyncpg.Pool", lambda: size)
 
     async def acquire(pool: Any, timeout: float | None) -> Any:
-        with gate.leaving_on_error(checkout := await gate.enter_async()):
+        with gate.taking(checkout := await gate.enter_async()):
             connection = await base._acquire(pool, timeout)
         # Unlike `release`, this future also tells of a connection that was closed.
         if checkout and (in_use := connection._holder._in_use):
             in_use.add_done_callback(lambda _: gate.leave(checkout))
         else:
             gate.leave(checkout)
+        if must_wait():
+            await pool.release(connection)
+            return await acquire(pool, timeout)
         return connection
 
     # A pool has slots, so only a subclass can replace a method.
@@ -186,6 +190,7 @@ class _Protocol:
         self._protocol.abort()
 
     async def prepare(self, name: str, query: str, /, *args: Any, **kwargs: Any) -> Any:
+        await self._learn_decision(query)
         await self._take_turn()
         with self._link.stopping():
             await self._link.start_statement(query)
@@ -215,6 +220,7 @@ class _Protocol:
     async def _send(self, operation: Any, /, *args: Any, **kwargs: Any) -> Any:
         statement = args[0] if args else kwargs.get("state")
         text = getattr(statement, "query", statement)
+        await self._learn_decision(text)
         await self._take_turn()
         with self._link.stopping():
             await self._link.start_statement(text)
@@ -223,6 +229,10 @@ class _Protocol:
             _parse_at_each_run(statement)
             async with self._link.guarded(guard):
                 return await operation(*args, **kwargs)
+
+    async def _learn_decision(self, statement: object) -> None:
+        if self._link.is_between_transactions() and not self._link.is_pool_reset(statement):
+            await learn_decision_async()
 
     async def _take_turn(self) -> None:
         await self._link.wait_for_probe()

@@ -19,6 +19,7 @@ from ._calls import HttpCall, heed_marks, sending
 from ._context import current_xid
 from ._errors import UsageError
 from ._headers import remove_headers, write_headers
+from ._late_work import wait_for_decision, wait_for_decision_async
 
 __all__ = ["install"]
 
@@ -42,11 +43,13 @@ def _hook_each_request(client: Any, strict: bool) -> None:
     send = client._send_single_request
 
     def send_with_xid(request: Request) -> Response:
+        wait_for_decision()
         _write(request, strict)
         with sending(request.method, request.url, strict):
             return _heeded(send(request))
 
     async def send_with_xid_async(request: Request) -> Response:
+        await wait_for_decision_async()
         _write(request, strict)
         with sending(request.method, request.url, strict):
             return _heeded(await send(request))
@@ -72,6 +75,7 @@ def _make_strict(client: Any, allow: Collection[int]) -> None:
     send = client.send
 
     def send_strictly(request: Request, **options: Any) -> Any:
+        wait_for_decision()
         if current_xid() is None:
             return send(request, **options)
         with _HttpxCall(request.method, request.url, allow) as call:
@@ -83,6 +87,7 @@ def _make_strict(client: Any, allow: Collection[int]) -> None:
                 raise
 
     async def send_strictly_async(request: Request, **options: Any) -> Any:
+        await wait_for_decision_async()
         if current_xid() is None:
             return await send(request, **options)
         with _HttpxCall(request.method, request.url, allow) as call:

@@ -15,6 +15,7 @@ from psycopg.sql import Composed
 from ._bypass import Guard, guard_for, refusal
 from ._connection import LIBPQ_STATES, Link, State, links
 from ._databases import note_connection, note_database
+from ._psycopg_late_work import delay_late_statements
 from ._psycopg_pool import add_gate
 
 __all__ = ["install"]
@@ -55,6 +56,7 @@ def _hook_pool(pool: Any) -> None:
 def _hook_connection(connection: Any) -> Any:
     if not hasattr(connection, "_accede"):
         _watch_cursors()
+        delay_late_statements()
         connection._accede = _Link(connection)
         connection.__class__ = _hooked(connection.__class__)
     links[connection] = connection._accede

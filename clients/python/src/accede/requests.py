@@ -11,6 +11,7 @@ from urllib3.exceptions import ConnectTimeoutError
 from ._calls import HttpCall, heed_marks, sending
 from ._errors import UsageError
 from ._headers import write_headers
+from ._late_work import wait_for_decision
 
 __all__ = ["install"]
 
@@ -30,6 +31,7 @@ def install(session: _Session, *, strict: bool = False, allow: Collection[int] =
             return plain_send(request, **options)
 
     def send_with_xid(request: PreparedRequest, **options: Any) -> Response:
+        wait_for_decision()
         # A copy, because the caller may send its request again outside the transaction.
         request = request.copy()
         # On both sides of the application's hooks, which may raise or replace the response.

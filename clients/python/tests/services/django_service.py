@@ -1,6 +1,7 @@
 """The scenarios' service, in Django with ATOMIC_REQUESTS."""
 
 import json
+import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, suppress
 
@@ -23,6 +24,7 @@ from steps import (
     define_actions,
     error_name,
     filler,
+    post_plainly,
     report,
     saga_steps,
 )
@@ -222,11 +224,33 @@ class Steps:
         except Exception as error:
             self.notes.append(error_name(error))
 
+    def later(self, url, steps):
+        def work():
+            post_plainly(url, {})
+            own, failure = Steps(self.request), {}
+            try:
+                own.run(steps)
+            except Exception as error:
+                failure = {"error": error_name(error)}
+            connections.close_all()
+            post_plainly(url, {"notes": own.notes, **failure})
+
+        threading.Thread(target=accede.carry(work)).start()
+
+    def after_block(self, xid, steps):
+        with accede.use_xid(xid):
+            carried = accede.carry(self.run)
+        in_thread(carried, steps)
+
     def lose(self, steps):
-        with ThreadPoolExecutor(1) as thread:
-            lost = thread.submit(self.run, steps)
-            thread.submit(connections.close_all)
-        lost.result()
+        in_thread(self.run, steps)
+
+
+def in_thread(run, steps):
+    with ThreadPoolExecutor(1) as thread:
+        done = thread.submit(run, steps)
+        thread.submit(connections.close_all)
+    done.result()
 
 
 urlpatterns = [path(view.__name__, view) for view in (take, order, hook, stream, run)]

@@ -39,6 +39,8 @@ Session = async_sessionmaker(engine)
 http = accede.httpx.install(
     httpx.AsyncClient(trust_env=False, timeout=60), strict=True, allow=[404]
 )
+plain_http = httpx.AsyncClient(trust_env=False, timeout=60)
+late_tasks = set()
 
 
 async def balance():
@@ -235,6 +237,24 @@ class Steps:
             await self.run(steps)
         except Exception as error:
             self.notes.append(error_name(error))
+
+    async def later(self, url, steps):
+        async def work():
+            await plain_http.post(url, json={})
+            own, failure = Steps(self.request), {}
+            try:
+                await own.run(steps)
+            except Exception as error:
+                failure = {"error": error_name(error)}
+            await plain_http.post(url, json={"notes": own.notes, **failure})
+
+        late_tasks.add(task := asyncio.create_task(work()))
+        task.add_done_callback(late_tasks.discard)
+
+    async def after_block(self, xid, steps):
+        with accede.use_xid(xid):
+            task = asyncio.create_task(self.run(steps))
+        await task
 
     async def lose(self, steps):
         await asyncio.create_task(self.run(steps), context=contextvars.Context())

@@ -19,7 +19,7 @@ ACTIONS = accede.Actions(f"http://127.0.0.1:{PORT}/accede", secret=os.environ["W
 def error_name(error):
     if isinstance(error, accede.RolledBackError):
         return f"RolledBackError:{error.code}"
-    if isinstance(error, accede.AccedeError):
+    if isinstance(error, accede.AccedeError) and not isinstance(error, accede.UsageError):
         return type(error).__name__
     while error:
         if code := getattr(error, "sqlstate", None):
@@ -33,12 +33,16 @@ def filler(size):
         yield b"." * min(65536, size - start)
 
 
+def post_plainly(url, value):
+    with requests.Session() as session:
+        session.trust_env = False
+        return session.post(url, json=value, timeout=60)
+
+
 def report(handler, call, value):
     event = {"handler": handler, "key": call.key, "input": value}
     event |= {"result": call.result, "results": call.results}
-    with requests.Session() as session:
-        session.trust_env = False
-        response = session.post(os.environ["PROVIDER_URL"], json=event, timeout=60)
+    response = post_plainly(os.environ["PROVIDER_URL"], event)
     if response.status_code == 410:
         raise accede.RefusedError("the provider refused")
     response.raise_for_status()

@@ -9,7 +9,8 @@ from django.db import DEFAULT_DB_ALIAS, connections
 from django.db.backends.base.base import BaseDatabaseWrapper
 from django.http import HttpRequest
 
-from .._connection import is_proxied
+from .._connection import is_proxied, link_of
+from .._late_work import learn_decision
 from .._messages import (
     Row,
     check_joins,
@@ -64,6 +65,8 @@ def _connection(alias: str) -> BaseDatabaseWrapper:
     if not connection.in_atomic_block and connection.get_autocommit():
         raise no_transaction(f"call this inside transaction.atomic(using={alias!r})")
     connection.ensure_connection()
+    if (link := link_of(connection.connection)) and link.is_between_transactions():
+        learn_decision()
     # An alias for MySQL that does not join is hooked only to guard it.
     can_join = joins(connection) or is_proxied(connection.connection)
     check_joins(connection.connection if can_join else None)

@@ -9,6 +9,7 @@ from django.db import NotSupportedError
 
 from .._connection import is_proxied
 from .._context import current_xid
+from .._late_work import learn_decision
 from .._sql_text import effects_of, only_reads, writes
 from ._aliases import is_outside
 
@@ -49,9 +50,13 @@ def _around_statement(
 
 
 def _check(connection: Any, statement: object) -> None:
-    alias, xid = connection.alias, current_xid()
+    alias = connection.alias
     # A later connection of the alias may have reached the proxy.
-    if not xid or is_outside(alias) or is_proxied(connection.connection):
+    if not current_xid() or is_outside(alias) or is_proxied(connection.connection):
+        return
+    if not connection.in_atomic_block:
+        learn_decision()
+    if not (xid := current_xid()):
         return
     is_mysql = connection.vendor == "mysql"
     if writes(effects_of(statement)) if is_mysql else not only_reads(statement):

@@ -19,11 +19,12 @@ from .._databases import discoveries, note_connection, note_database
 from .._dbapi import ending, hook_all_cursors
 from .._drivers import hook
 from .._hook import thread_cleanups
+from .._late_work import wait_for_decision
 from .._mysql_drivers import hook_and_ask
 from .._psycopg_pool import add_gate
 from .._remote_work import enclosing_write_checks
 from .._sql_errors import mysql_package
-from ._aliases import check_settings, joins, may_join
+from ._aliases import check_settings, is_outside, joins, may_join
 from ._enclosing import has_written_before, watch_atomic
 from ._on_commit import defer_on_commit
 from ._silent_rollbacks import notice_silent_rollbacks
@@ -39,6 +40,7 @@ class AccedeConfig(AppConfig):
         check_settings()
         defer_on_commit()
         notice_silent_rollbacks()
+        _delay_late_connections()
         # Django raises this if neither driver for PostgreSQL is installed.
         with suppress(ImproperlyConfigured):
             _hook_postgresql_backend()
@@ -67,6 +69,21 @@ def _note_databases() -> None:
 def _discover_default() -> None:
     if is_database(DEFAULT_DB_ALIAS):
         note_database(DEFAULT_DB_ALIAS)
+
+
+@functools.cache
+def _delay_late_connections() -> None:
+    """Each thread opens a connection, so waiting threads could use up those of the server."""
+    wrapper_class: Any = BaseDatabaseWrapper
+    connect = wrapper_class.connect
+
+    @functools.wraps(connect)
+    def connect_after_decision(connection: BaseDatabaseWrapper) -> None:
+        if not is_outside(connection.alias):
+            wait_for_decision()
+        connect(connection)
+
+    wrapper_class.connect = connect_after_decision
 
 
 @functools.cache

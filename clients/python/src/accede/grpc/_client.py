@@ -16,6 +16,7 @@ from .._calls import Call, expect_response, note_lenient_call, note_written
 from .._context import Scope, current_xid
 from .._errors import UsageError
 from .._headers import HEADERS, JOINED, ROLLBACK_ONLY, WRITTEN, context_headers, outgoing_headers
+from .._late_work import wait_for_decision, wait_for_decision_async
 from .._work import Work
 
 _Codes = Collection[grpc.StatusCode]
@@ -151,6 +152,7 @@ class _Interceptor(
     grpc.StreamStreamClientInterceptor,
 ):
     def _intercept(self, continuation: Any, details: Any, request: Any) -> Any:
+        wait_for_decision()
         if metadata := _metadata(details, self._strict):
             kept = {name: getattr(details, name, None) for name in _DETAILS}
             details = SimpleNamespace(**kept, metadata=metadata)
@@ -172,6 +174,7 @@ class _Interceptor(
 
 class _AioInterceptor(_Settings):
     async def _intercept(self, continuation: Any, details: Any, request: Any) -> Any:
+        await wait_for_decision_async()
         if metadata := _metadata(details, self._strict):
             details = details._replace(metadata=aio.Metadata(*metadata))
         if current_xid() is None:
