@@ -17,7 +17,7 @@ var owned sync.Map
 
 // newScope takes nil for the default client.
 func newScope(kind scope.Kind, xid XID, deadline time.Time, client *Client) *scope.Scope {
-	ask := func() (hooks.Decision, error) { return askDecision(client, xid) }
+	ask := func() hooks.Answer { return askDecision(client, xid) }
 	list := &hooks.List{XID: xid.String(), Deadline: deadline, Ask: ask}
 	user := &gate.User{
 		XID: uint64(xid), Deadline: deadline, Ask: client.reportPool,

@@ -14,6 +14,7 @@ const (
 	rollBackPatience = 5 * time.Second
 	maxReasonBytes   = 512
 
+	statusUndone     = "STATUS_ROLLED_BACK"
 	firstUndoPause   = 2 * time.Millisecond
 	longestUndoPause = 200 * time.Millisecond
 )
@@ -80,14 +81,13 @@ func (c *Client) abandon(ctx context.Context, xid XID, reason string) reply {
 // awaitUndo waits until a rollback has restored its rows, the time is up, or ctx ends. It
 // reports whether they are restored.
 func (c *Client) awaitUndo(ctx context.Context, answer reply, wait time.Duration) bool {
-	const undone = "STATUS_ROLLED_BACK"
 	if wait <= 0 {
-		return answer.Status == undone
+		return answer.Status == statusUndone
 	}
 	xid := XID(answer.XID)
 	limited, cancel := context.WithTimeout(ctx, wait)
 	defer cancel()
-	for pause := firstUndoPause; answer.Status != undone; pause = min(2*pause, longestUndoPause) {
+	for pause := firstUndoPause; answer.Status != statusUndone; pause = min(2*pause, longestUndoPause) {
 		if answer.Status == "STATUS_STUCK" {
 			slog.WarnContext(ctx, "accede: the rollback is stuck; run `accede tx why`", "xid", xid)
 			return false

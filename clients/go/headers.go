@@ -30,7 +30,7 @@ const (
 // removes the headers of any transaction, and outside a transaction it changes nothing. Use it for a
 // client that takes no [http.RoundTripper].
 func SetHeaders(ctx context.Context, headers http.Header) {
-	s := scope.From(ctx)
+	s := scope.Known(ctx)
 	if !decidesHeaders(s) {
 		return
 	}

@@ -2,6 +2,7 @@ package accede
 
 import (
 	"context"
+	"errors"
 	"log/slog"
 	"time"
 
@@ -64,17 +65,21 @@ func addHook(ctx context.Context, on hooks.Decision, run func(context.Context) e
 	return err
 }
 
-func askDecision(client *Client, xid XID) (_ hooks.Decision, err error) {
-	if client, err = client.orDefault(); err != nil {
-		return hooks.Undecided, err
+func askDecision(client *Client, xid XID) hooks.Answer {
+	client, err := client.orDefault()
+	if err != nil {
+		return hooks.Answer{Err: err}
 	}
 	// Enough to try each address once. The poller asks again.
 	patience := time.Duration(len(client.addresses)) * shortestAttempt
 	answer, err := client.getOutcome(context.Background(), xid, patience)
 	if isUnknownXID(err) {
-		return hooks.Forgotten, nil
+		return hooks.Answer{Decision: hooks.Unknown, Err: err}
 	}
-	return answer.forHooks(), err
+	return hooks.Answer{
+		Decision: answer.forHooks(), IsUndoing: answer.outcome() == RolledBack && answer.Status != statusUndone,
+		Err: err, IsRefusal: errors.As(err, &rejection{}),
+	}
 }
 
 // forHooks withholds a commit until a hook can read its rows.

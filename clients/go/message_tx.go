@@ -18,11 +18,12 @@ func checkTx(ctx context.Context, tx Tx) error {
 	if err := refuseAutocommit(tx, "message"); err != nil {
 		return err
 	}
-	s := scope.From(ctx)
+	s := scope.Known(ctx)
 	if !s.HasXID() {
 		return nil
 	}
 	if !s.IsLive() {
+		s.WarnOfRefusal("to write a message")
 		return scope.ErrFinished
 	}
 	isHooked := false

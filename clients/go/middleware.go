@@ -16,8 +16,8 @@ type Middleware struct {
 	// Strict refuses a request without an XID, unless its method is GET, HEAD, OPTIONS or TRACE. In a
 	// process with [Actions], one with a callback's webhook-id passes unverified, in no transaction.
 	Strict bool
-	// LocalByDefault runs a request without an XID under [Local]. While the request runs a
-	// [Transaction], and after its end, its own context counts as one that has lost the XID. So does
+	// LocalByDefault runs a request without an XID under [Local]. That includes the goroutines that
+	// outlive it. While a [Transaction] runs, the request's own context counts as one that has lost the XID. So does
 	// that of a request from a strict client which was in no transaction, nor under Local or Suspend.
 	LocalByDefault bool
 	// Client registers actions, rolls back after a failure, and asks for the outcomes that hooks wait for.
@@ -60,10 +60,15 @@ func (m Middleware) Handler(next http.Handler) http.Handler {
 			return
 		}
 		defer s.Hooks.Watch()
+		defer s.End()
 		ctx, held := holdResponse(ctx, w, r, s)
 		// Without recover, so that a panic keeps its stack.
 		returned := false
-		defer func() { held.end(returned) }()
+		defer func() {
+			// First, so that a goroutine which finds the scope finished does not take it for a streaming one.
+			s.IsServing.Store(false)
+			held.end(returned)
+		}()
 		if err := s.PoolUser.Reserve(ctx); err != nil {
 			http.Error(held, err.Error(), http.StatusServiceUnavailable)
 		} else {
@@ -94,6 +99,7 @@ func (m Middleware) Serve(ctx context.Context, headers http.Header, handle func(
 		return handle(scope.With(ctx, s))
 	}
 	defer s.Hooks.Watch()
+	defer s.End()
 	defer s.Finish()
 	if err := s.PoolUser.Reserve(ctx); err != nil {
 		return &IncompleteError{XID(s.XID), err.Error()}
@@ -103,6 +109,7 @@ func (m Middleware) Serve(ctx context.Context, headers http.Header, handle func(
 		if returned {
 			return
 		}
+		s.IsServing.Store(false)
 		if mustReplace, verdict := concludeFailure(s, panicFailure, false); mustReplace {
 			slog.ErrorContext(ctx, "accede: a handler panicked", "panic", recover(), "stack", string(debug.Stack()))
 			err = verdict
@@ -110,6 +117,7 @@ func (m Middleware) Serve(ctx context.Context, headers http.Header, handle func(
 	}()
 	err = handle(scope.With(ctx, s))
 	returned = true
+	s.IsServing.Store(false)
 	if err == nil {
 		return concludeSuccess(s, false)
 	}
@@ -129,7 +137,7 @@ func (m Middleware) Serve(ctx context.Context, headers http.Header, handle func(
 func (m Middleware) scopeFor(ctx context.Context, headers http.Header, isSafe bool) (*scope.Scope, bool, error) {
 	xid, err := readXID(headers)
 	// Middleware for one route may run inside that for all routes.
-	outer := scope.From(ctx)
+	outer := scope.Original(ctx)
 	switch {
 	case err != nil:
 		return nil, false, &HeaderError{err.Error()}

@@ -40,6 +40,9 @@ type heldResponse struct {
 func holdResponse(ctx context.Context, w http.ResponseWriter, r *http.Request, s *scope.Scope) (context.Context, *heldResponse) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	s.Name = r.Method + " " + r.URL.EscapedPath()
+	if ctx.Value(http.ServerContextKey) != nil && r.Context().Done() != nil {
+		s.Responded = ctx.Done()
+	}
 	w.Header().Set(JoinedHeader, s.Hex())
 	return ctx, &heldResponse{outer: w, request: r, scope: s, cancel: cancel, before: w.Header().Clone()}
 }

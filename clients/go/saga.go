@@ -35,6 +35,9 @@ func (c *Client) RunSaga(ctx context.Context, name string, steps []Step, opts ..
 	if outer := scope.From(ctx); outer.MustBeJoined() {
 		return c.joinSaga(ctx, outer, name, steps, chosen)
 	}
+	if err := scope.Await(ctx); err != nil {
+		return nil, &BeginError{name, err}
+	}
 	plan, err := planSaga(steps, chosen)
 	if err := cmp.Or(err, scope.CheckEnclosing(ctx, scope.Now())); err != nil {
 		return nil, &ActionError{name, err}

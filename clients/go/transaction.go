@@ -95,10 +95,16 @@ func Transaction(ctx context.Context, name string, work func(context.Context) er
 // If ctx already belongs to a running transaction, work joins it, and whoever began that transaction
 // ends it. A failure of work then makes it rollback-only. So it is in a handler whose streaming response
 // has been released, where the writes of work are refused.
+//
+// A goroutine that outlives work, or a request under an XID, waits for the decision before its next statement,
+// hooked call or Transaction. After a commit its context is like one from [Local], and otherwise it can only read.
 func (c *Client) Transaction(ctx context.Context, name string, work func(context.Context) error, opts ...Option) error {
 	chosen := options{timeout: defaultTimeout, undoWait: defaultUndoWait}.with(opts)
 	if outer := scope.From(ctx); outer.MustBeJoined() {
 		return join(ctx, outer, name, func(ctx context.Context) error { return chosen.key.join(ctx, name, work) })
+	}
+	if err := scope.Await(ctx); err != nil {
+		return &BeginError{name, err}
 	}
 	key, err := chosen.key.resolve(name)
 	if err != nil {

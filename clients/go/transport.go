@@ -26,8 +26,8 @@ func Transport(base http.RoundTripper) http.RoundTripper {
 // Responses and errors are not changed, except that with ACCEDE_CHECKS=all, a call that may write returns
 // an error if its success lacks the [JoinedHeader].
 //
-// Once the transaction has ended or the request has been answered, it refuses every method except GET,
-// HEAD, OPTIONS and TRACE.
+// Once the function has returned or the request has been answered, it refuses every method except GET,
+// HEAD, OPTIONS and TRACE, unless the call has waited for a commit; see [Client.Transaction].
 //
 // base may retry after a 5xx, 408 or 429, because a service that sends one after a write rolls the transaction
 // back itself. It must not repeat a request that may write and got no response.
@@ -38,6 +38,9 @@ func StrictTransport(base http.RoundTripper, allow ...int) http.RoundTripper {
 type transport struct{ base http.RoundTripper }
 
 func (t transport) RoundTrip(r *http.Request) (*http.Response, error) {
+	if err := scope.Await(r.Context()); err != nil {
+		return notSent(r, err)
+	}
 	s := scope.From(r.Context())
 	if s.HasXID() && !isSafe(methodOf(r)) {
 		scope.AttemptOf(r.Context()).CallLenientlyIn(s)
@@ -65,6 +68,14 @@ func (t transport) send(r *http.Request) (*http.Response, error) {
 		answered(response.Header.Values(scope.WrittenHeader))
 	}
 	return response, err
+}
+
+// notSent closes the body, as a RoundTripper must even if it fails.
+func notSent(r *http.Request, err error) (*http.Response, error) {
+	if r.Body != nil {
+		r.Body.Close()
+	}
+	return nil, err
 }
 
 // clone precedes a change of headers, because the caller may reuse its request in another transaction.
@@ -102,6 +113,9 @@ type strictTransport struct {
 }
 
 func (t strictTransport) RoundTrip(r *http.Request) (*http.Response, error) {
+	if err := scope.Await(r.Context()); err != nil {
+		return notSent(r, err)
+	}
 	s := scope.From(r.Context())
 	if s.UnlessLost() == nil {
 		r = clone(r)
@@ -112,11 +126,7 @@ func (t strictTransport) RoundTrip(r *http.Request) (*http.Response, error) {
 	}
 	call, err := s.StartCall(callName(r), !isSafe(methodOf(r)))
 	if err != nil {
-		// A RoundTripper closes the body even if it fails.
-		if r.Body != nil {
-			r.Body.Close()
-		}
-		return nil, err
+		return notSent(r, err)
 	}
 	defer call.End()
 	if !isSafe(methodOf(r)) {

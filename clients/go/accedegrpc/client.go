@@ -20,8 +20,8 @@ import (
 
 // Client has the interceptors that send the XID and deadline of each call's context. They are strict:
 // a call that does not end with OK makes the transaction roll back, even if the application ignores
-// its error. So does a stream that has not been read to its end. Once the transaction has ended or the
-// request has been answered, they refuse every call with FAILED_PRECONDITION.
+// its error. So does a stream that has not been read to its end. Once the function has returned or the
+// request has been answered, they refuse every call with FAILED_PRECONDITION, unless it has waited for a commit.
 //
 // With ACCEDE_CHECKS=all, a success without the [accede.JoinedHeader] becomes FAILED_PRECONDITION too.
 //
@@ -79,6 +79,9 @@ func (c Client) Stream(
 type ender func(err error, header, trailer metadata.MD) error
 
 func (c Client) start(ctx context.Context, method string) (ender, error) {
+	if err := scope.Await(ctx); err != nil {
+		return nil, status.FromContextError(err).Err()
+	}
 	s := scope.From(ctx)
 	if !s.HasXID() {
 		return func(error, metadata.MD, metadata.MD) error { return nil }, nil

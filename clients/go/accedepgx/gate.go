@@ -35,12 +35,15 @@ func gateOf(pool *pgxpool.Pool) *gate.Gate {
 type acquireKey struct{ pool *pgxpool.Pool }
 
 func (tracer) TraceAcquireStart(ctx context.Context, pool *pgxpool.Pool, _ pgxpool.TraceAcquireStartData) context.Context {
-	user := scope.PoolUserOf(ctx)
 	// A pool that was configured twice has two tracers.
-	if user == nil || ctx.Value(acquireKey{pool}) != nil {
+	if !scope.From(ctx).HasXID() || ctx.Value(acquireKey{pool}) != nil {
 		return ctx
 	}
-	ticket, err := gateOf(pool).Enter(ctx, user)
+	ticket, err := gateOf(pool).Enter(ctx, scope.PoolUserOf(ctx))
+	// Afterwards, because the gate lets a waiter go when its scope ends.
+	if err == nil {
+		err = scope.Await(ctx)
+	}
 	if err != nil {
 		ctx = refusal{ctx, err}
 	}

@@ -30,20 +30,31 @@ func init() {
 // passes connections between callers without the pool's hooks, so a statement that has lost its
 // context would run in the transaction of an earlier caller.
 func OpenDB(pool *pgxpool.Pool, opts ...stdlib.OptionOpenDB) *sql.DB {
-	db := sql.OpenDB(connector{stdlib.GetPoolConnector(pool, opts...)})
+	inner := stdlib.GetPoolConnector(pool, opts...)
+	shared := &sqlconn.Pool{Open: func(ctx context.Context) (*sqlconn.Raw, *session.Session, error) {
+		opened, err := inner.Connect(ctx)
+		if err != nil {
+			return nil, nil, err
+		}
+		return sqlconn.NewRaw(opened), sessionOf(opened.(*stdlib.Conn).Conn()), nil
+	}}
+	db := sql.OpenDB(connector{inner, shared})
+	shared.Slots = sqlconn.NewSlots(db)
 	db.SetMaxIdleConns(0) // idle connections belong to the pool
 	return db
 }
 
-type connector struct{ driver.Connector }
+type connector struct {
+	driver.Connector
+	pool *sqlconn.Pool
+}
 
 func (c connector) Connect(ctx context.Context) (driver.Conn, error) {
-	inner, err := c.Connector.Connect(ctx)
+	opened, err := c.pool.Connect(ctx)
 	if err != nil {
 		return nil, err
 	}
-	native := inner.(*stdlib.Conn).Conn()
-	return conn{sqlconn.New(ctx, sqlconn.NewRaw(inner), sessionOf(native))}, nil
+	return conn{opened}, nil
 }
 
 // Embedded under another name, so that the field does not hide the method Conn.

@@ -17,7 +17,6 @@ import (
 	"accede"
 	"accede/internal/database"
 	"accede/internal/gate"
-	"accede/internal/scope"
 	"accede/internal/session"
 	"accede/internal/sqlconn"
 )
@@ -42,10 +41,12 @@ func Open(driverName, dataSourceName string) (*sql.DB, error) {
 
 // OpenDB is like [sql.OpenDB].
 func OpenDB(inner driver.Connector) *sql.DB {
-	hooked := &connector{Connector: inner, pool: new(database.Pool)}
+	hooked := newConnector(inner)
 	db := sql.OpenDB(hooked)
-	hooked.pool.DB, hooked.gate = Database(db), gate.NewSQL(db)
-	database.Register(hooked.pool)
+	hooked.entry.DB = Database(db)
+	hooked.pool.Slots = sqlconn.NewSlots(db)
+	hooked.pool.Gate = gate.NewSQL(db, hooked.pool.Slots.Limit)
+	database.Register(hooked.entry)
 	return db
 }
 
@@ -54,11 +55,11 @@ func OpenDB(inner driver.Connector) *sql.DB {
 func Database(db *sql.DB) accede.Database { return database.SQL{DB: db} }
 
 // Connector wraps a connector, for [sql.OpenDB]. Prefer [OpenDB]: a connector cannot see the size of its
-// pool, so it has no pool gate.
+// pool, so it has no pool gate, and a goroutine that waits for a decision counts toward SetMaxOpenConns.
 func Connector(inner driver.Connector) driver.Connector {
-	pool := new(database.Pool)
-	database.Register(pool)
-	return connector{Connector: inner, pool: pool}
+	hooked := newConnector(inner)
+	database.Register(hooked.entry)
+	return hooked
 }
 
 // Driver wraps a driver, for [sql.Register]. Use it for a library that takes a driver's name.
@@ -71,7 +72,7 @@ func Driver(inner driver.Driver) driver.Driver {
 type wrappedDriver struct{ inner driver.Driver }
 
 func (d wrappedDriver) Open(name string) (driver.Conn, error) {
-	return connector{Connector: named{d.inner, name}}.Connect(context.Background())
+	return newConnector(named{d.inner, name}).Connect(context.Background())
 }
 
 func (d wrappedDriver) OpenConnector(name string) (driver.Connector, error) {
@@ -101,40 +102,32 @@ func (n named) Driver() driver.Driver { return n.driver }
 
 type connector struct {
 	driver.Connector
-	pool *database.Pool
-	gate *gate.SQL // nil if the application has made the pool itself
+	entry *database.Pool
+	pool  *sqlconn.Pool
 }
 
-func (c connector) Connect(ctx context.Context) (_ driver.Conn, err error) {
-	user := scope.PoolUserOf(ctx)
-	c.gate.NoteUse(user)
-	var ticket *gate.Ticket
-	if c.gate.IsInDriver() {
-		if ticket, err = c.gate.Enter(ctx, user); err != nil {
-			return nil, err
+func newConnector(inner driver.Connector) connector {
+	open := func(ctx context.Context) (*sqlconn.Raw, *session.Session, error) {
+		conn, err := inner.Connect(ctx)
+		if err != nil {
+			return nil, nil, err
 		}
+		raw := sqlconn.NewRaw(conn)
+		chosen, err := sessionOf(ctx, raw)
+		if err != nil {
+			return nil, nil, errors.Join(err, conn.Close())
+		}
+		return raw, chosen, nil
 	}
-	defer c.gate.MarkOpening()()
-	conn, err := c.open(ctx)
-	if err != nil {
-		ticket.Release()
-		return nil, err
-	}
-	sqlconn.SetGate(conn, c.gate, ticket)
-	return conn, nil
+	return connector{inner, new(database.Pool), &sqlconn.Pool{Open: open}}
 }
 
-func (c connector) open(ctx context.Context) (*sqlconn.Conn, error) {
-	inner, err := c.Connector.Connect(ctx)
+func (c connector) Connect(ctx context.Context) (driver.Conn, error) {
+	conn, err := c.pool.Connect(ctx)
 	if err != nil {
 		return nil, err
 	}
-	raw := sqlconn.NewRaw(inner)
-	chosen, err := sessionOf(ctx, raw)
-	if err != nil {
-		return nil, errors.Join(err, inner.Close())
-	}
-	return sqlconn.New(ctx, raw, chosen), nil
+	return conn, nil
 }
 
 func sessionOf(ctx context.Context, raw *sqlconn.Raw) (*session.Session, error) {
@@ -166,8 +159,8 @@ func sessionOf(ctx context.Context, raw *sqlconn.Raw) (*session.Session, error) 
 
 // Close is called by [sql.DB.Close].
 func (c connector) Close() error {
-	database.Unregister(c.pool)
-	c.gate.Close()
+	database.Unregister(c.entry)
+	c.pool.Gate.Close()
 	if inner, ok := c.Connector.(io.Closer); ok {
 		return inner.Close()
 	}

@@ -67,7 +67,7 @@ func TestEnvironmentRunsAWholeOrder(t *testing.T) {
 			orderIn(t, env, card)
 		})
 	}
-	equal(t, must(accede.OutcomeOf(t.Context(), earlier)), accede.Committed)
+	equal(t, must(accede.OutcomeOf(t.Context(), earlier)), accede.RolledBack)
 }
 
 func orderIn(t *testing.T, env *accedetest.Env, card *card) {

@@ -294,7 +294,7 @@ func TestTransactionThatHasWrittenBeforeKeepsItsSavepoints(t *testing.T) {
 	})
 }
 
-func TestLocalByDefaultEndsWithItsRequest(t *testing.T) {
+func TestLocalByDefaultOutlivesItsRequest(t *testing.T) {
 	pool, rows := openPool(t, poolConfig(1)), newCustomers(t)
 	var leaked []context.Context
 	service := accede.Middleware{LocalByDefault: true}
@@ -303,11 +303,9 @@ func TestLocalByDefaultEndsWithItsRequest(t *testing.T) {
 		return nil
 	}))
 	serve(service.Handler(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) { leaked = append(leaked, r.Context()) })), "POST")
-	for _, ctx := range leaked {
-		refused(t, errorOf(pool.Exec(ctx, insert, rows.email("late"))))
-	}
-	must(pool.Exec(accede.Local(leaked[0]), insert, rows.email("deliberate")))
-	rows.expect("deliberate")
+	must(pool.Exec(leaked[0], insert, rows.email("Serve")))
+	must(pool.Exec(leaked[1], insert, rows.email("Handler")))
+	rows.expect("Serve", "Handler")
 }
 
 func TestOpenWriteStaysPendingAfterAStatementInAnotherScope(t *testing.T) {

@@ -183,7 +183,7 @@ func TestGRPCCallFromAFinishedScopeIsNotSent(t *testing.T) {
 	for _, call := range grpcCalls {
 		err := call(finished(t), client)
 		equal(t, status.Code(err), codes.FailedPrecondition)
-		contains(t, err.Error(), "AfterCommit or Local")
+		contains(t, err.Error(), "has ended")
 	}
 }
 

@@ -149,12 +149,12 @@ func TestStrictCallInFlightIsPending(t *testing.T) {
 	}), "still in flight")
 }
 
-// finished returns the context of a transaction that has ended.
+// finished returns the context of a transaction that has rolled back.
 func finished(t *testing.T) (leaked context.Context) {
-	check(t, accede.Transaction(t.Context(), "ends", func(ctx context.Context) error {
+	rollBack(t, func(ctx context.Context) error {
 		leaked = ctx
 		return nil
-	}))
+	})
 	return leaked
 }
 
@@ -162,7 +162,7 @@ func TestStrictTransportOnlyReadsFromAFinishedScope(t *testing.T) {
 	methods := make(chan string, 9)
 	url := startServer(t, http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) { methods <- r.Method }))
 	leaked := finished(t)
-	contains(t, as[error](t, errorOf(post(leaked, strictClient, url))).Error(), "AfterCommit or Local")
+	contains(t, as[error](t, errorOf(post(leaked, strictClient, url))).Error(), "has ended")
 	must(strictClient.Do(must(http.NewRequestWithContext(leaked, "GET", url, nil)))).Body.Close()
 	equal(t, <-methods, "GET")
 	must(post(accede.Local(leaked), strictClient, url))

@@ -91,16 +91,6 @@ func (g *Gate) Enter(ctx context.Context, user *User) (*Ticket, error) {
 	}
 }
 
-// TryEnter is like [Gate.Enter], but returns false instead of waiting.
-func (g *Gate) TryEnter(user *User) (*Ticket, bool) {
-	ticket, mayGo := g.arrive(user)
-	if !mayGo {
-		ticket.Release()
-		return nil, false
-	}
-	return ticket, true
-}
-
 func (g *Gate) currentPoolSize() int {
 	size, _ := g.stats()
 	return cmp.Or(size, unlimitedSize)

@@ -25,14 +25,14 @@ var open struct {
 }
 
 // NewSQL returns a gate, which must be closed with its database.
-func NewSQL(db *sql.DB) *SQL {
+func NewSQL(db *sql.DB, limit func() int) *SQL {
 	g := new(SQL)
 	g.Gate = New("sql.DB", func() (int, int) {
-		stats := db.Stats()
-		if stats.MaxOpenConnections == 0 {
+		size := limit()
+		if size == 0 {
 			return 0, int(g.opening.Load())
 		}
-		return stats.MaxOpenConnections, stats.InUse
+		return size, db.Stats().InUse
 	})
 	open.Lock()
 	defer open.Unlock()

@@ -1,4 +1,5 @@
-// Package hooks keeps functions until a transaction is decided, and then runs them.
+// Package hooks keeps functions until a transaction is decided, and then runs them. Work that outlives
+// its scope waits for the same decision.
 package hooks
 
 import (
@@ -27,8 +28,16 @@ const (
 	Undecided Decision = iota
 	Commit
 	RollBack
-	Forgotten // the coordinator does not know the XID
+	Unknown // the coordinator does not know the XID, or has not said in time
 )
+
+// Answer is the result of asking for a decision.
+type Answer struct {
+	Decision  Decision
+	IsUndoing bool  // whether a rollback has yet to restore its rows
+	Err       error // why there is no decision, unless the transaction is still running
+	IsRefusal bool  // whether the coordinator has rejected the question
+}
 
 // Hook is a function to run after one of the two decisions.
 type Hook struct {
@@ -42,12 +51,13 @@ type Hook struct {
 type List struct {
 	XID      string
 	Deadline time.Time // zero if unknown
-	Ask      func() (Decision, error)
+	Ask      func() Answer
 
 	mu       sync.Mutex
 	hooks    []Hook
 	decision Decision
 	watched  bool
+	wait     wait
 }
 
 // Add registers a hook, or returns [ErrFull].
@@ -80,7 +90,7 @@ func (l *List) update(change func()) {
 	if decision != Undecided {
 		settle(l.XID, due, decision)
 	} else if len(due) > 0 {
-		watch(l, due)
+		watch(l, func(w *watchers) { w.hooks = append(w.hooks, due...) })
 	}
 }
 

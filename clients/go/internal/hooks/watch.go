@@ -1,7 +1,9 @@
 package hooks
 
 import (
+	"errors"
 	"log/slog"
+	"slices"
 	"sync"
 	"time"
 )
@@ -15,37 +17,32 @@ const (
 	warningPause   = time.Minute
 )
 
+var errTimeout = errors.New("the coordinator has not answered in time")
+
+// watchers wait for the decision of one transaction.
+type watchers struct {
+	hooks []Hook
+	waits []*List
+}
+
 var poller = struct {
 	sync.Mutex
-	hooks  map[string][]Hook // by XID; each entry has one goroutine
-	warned time.Time
-	turns  chan struct{} // limits the requests that are in flight at once
-}{hooks: map[string][]Hook{}, turns: make(chan struct{}, 8)}
+	watchers map[string]*watchers // by XID; each entry has one goroutine
+	warned   time.Time
+	turns    chan struct{} // limits the requests that are in flight at once
+}{watchers: map[string]*watchers{}, turns: make(chan struct{}, 8)}
 
-func watch(list *List, hooks []Hook) {
+func watch(list *List, add func(*watchers)) {
 	poller.Lock()
 	defer poller.Unlock()
-	earlier, isPolled := poller.hooks[list.XID]
-	poller.hooks[list.XID] = append(earlier, hooks...)
-	if !isPolled {
-		go follow(list)
+	if poller.watchers[list.XID] == nil {
+		poller.watchers[list.XID] = new(watchers)
+		go poll(list)
 	}
+	add(poller.watchers[list.XID])
 }
 
-func follow(list *List) {
-	decision := poll(list)
-	poller.Lock()
-	hooks := poller.hooks[list.XID]
-	delete(poller.hooks, list.XID)
-	poller.Unlock()
-	if decision != Commit && decision != RollBack {
-		slog.Error("accede: dropping hooks, because the coordinator does not know their transaction or has not "+
-			"answered in time; check ACCEDE_COORDINATOR", "xid", list.XID, "hooks", len(hooks))
-	}
-	settle(list.XID, hooks, decision)
-}
-
-func poll(list *List) Decision {
+func poll(list *List) {
 	end := list.Deadline.Add(retention)
 	if list.Deadline.IsZero() {
 		end = time.Now().Add(longestTimeout)
@@ -53,15 +50,39 @@ func poll(list *List) Decision {
 	for pause := firstPause; ; pause = min(2*pause, longestPause) {
 		time.Sleep(pause)
 		poller.turns <- struct{}{}
-		decision, err := list.Ask()
+		answer := list.Ask()
 		<-poller.turns
-		if err != nil {
-			warn(list.XID, err)
+		if answer.Decision == Undecided && answer.Err != nil {
+			warn(list.XID, answer.Err)
 		}
-		if decision != Undecided || time.Now().After(end) {
-			return decision
+		if answer.Decision == Undecided && time.Now().After(end) {
+			answer = Answer{Decision: Unknown, Err: errTimeout}
+		}
+		if !deliver(list.XID, answer) {
+			return
 		}
 	}
+}
+
+// deliver reports whether anybody needs another answer.
+func deliver(xid string, answer Answer) bool {
+	poller.Lock()
+	defer poller.Unlock()
+	w := poller.watchers[xid]
+	w.waits = slices.DeleteFunc(w.waits, func(list *List) bool { return list.hear(answer) })
+	if answer.Decision != Undecided && len(w.hooks) > 0 {
+		if answer.Decision == Unknown {
+			slog.Error("accede: dropping hooks, because the coordinator does not know their transaction or has not "+
+				"answered in time; check ACCEDE_COORDINATOR", "xid", xid, "hooks", len(w.hooks))
+		}
+		go settle(xid, w.hooks, answer.Decision)
+		w.hooks = nil
+	}
+	if len(w.hooks) > 0 || len(w.waits) > 0 {
+		return true
+	}
+	delete(poller.watchers, xid)
+	return false
 }
 
 func warn(xid string, err error) {
@@ -72,7 +93,7 @@ func warn(xid string, err error) {
 	}
 	poller.Unlock()
 	if isDue {
-		slog.Warn("accede: hooks are waiting, because the coordinator cannot be asked for an outcome; "+
+		slog.Warn("accede: hooks or goroutines are waiting, because the coordinator cannot be asked for an outcome; "+
 			"check ACCEDE_COORDINATOR in this service", "xid", xid, "error", err)
 	}
 }

@@ -20,7 +20,7 @@ const JoinedHeader = "x-accede-joined"
 
 // ErrFinished is the reason for refusing work in a finished scope.
 var ErrFinished = errors.New("the context's global transaction has ended, or its request has been answered; " +
-	"use AfterCommit or Local for work that outlives it")
+	"do the work before that, or start it from AfterCommit")
 
 // Call is a request of a strict client. It is pending work until it ends.
 type Call struct {
@@ -35,7 +35,11 @@ type Call struct {
 func (s *Scope) StartCall(name string, mayWrite bool) (*Call, error) {
 	call := &Call{scope: s, name: name}
 	if !s.Enter(call) && mayWrite {
-		call.Fail("was not sent")
+		if s.IsOver() {
+			s.WarnOfRefusal(name)
+		} else {
+			call.Fail("was not sent")
+		}
 		return nil, fmt.Errorf("%s was not sent: %w", name, ErrFinished)
 	}
 	return call, nil

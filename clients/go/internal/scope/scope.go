@@ -50,6 +50,8 @@ type Scope struct {
 	Enclosing *Scope // the transaction that its code has stepped out of, or nil
 	IsSafe    bool   // whether a request of the kind LocalByDefault has a method such as GET
 
+	// Closed when the server has finished with the request. It is nil unless that is the server of net/http.
+	Responded <-chan struct{}
 	// The transactions that a request of the kind LocalByDefault is running.
 	Shadows atomic.Int32
 	// Whether the handler of a request is running. It outlasts the scope if its response streams.
@@ -59,6 +61,9 @@ type Scope struct {
 	// Whether no local transaction has committed since one met a conflict.
 	HasConflict atomic.Bool
 	writes      atomic.Int64 // see NoteWrite
+
+	successor atomic.Pointer[Scope] // replaces it once its late work has learned of the commit
+	hasWarned atomic.Bool
 
 	mu       sync.Mutex
 	finished bool
@@ -83,6 +88,15 @@ type key struct{}
 
 // From returns the scope of ctx, which may be nil.
 func From(ctx context.Context) *Scope {
+	s := Original(ctx)
+	if s == nil {
+		return nil
+	}
+	return cmp.Or(s.successor.Load(), s)
+}
+
+// Original is like [From], but returns the finished scope even after [Await] has learned of its commit.
+func Original(ctx context.Context) *Scope {
 	s, _ := ctx.Value(key{}).(*Scope)
 	return s
 }
@@ -116,16 +130,17 @@ func (s *Scope) IsLocal() bool { return s.Is(Local) || s.Is(LocalByDefault) }
 
 // MustNotWait reports whether a local scope's reads skip the wait for undecided writers. Inside a
 // transaction, they would wait for their own XID.
-func (s *Scope) MustNotWait() bool { return s.IsLocal() && (s.IsSafe || s.Enclosing.MustBeJoined()) }
+func (s *Scope) MustNotWait() bool {
+	return s.IsLocal() && ((s.IsSafe && s.IsServing.Load()) || s.Enclosing.MustBeJoined())
+}
 
 // IsShadowed reports whether the scope is a request that is running a transaction. Work with the request's
 // own context has then most likely lost the transaction's, and must not become permanent in silence.
 func (s *Scope) IsShadowed() bool { return s != nil && s.Shadows.Load() > 0 }
 
-// UnlessLost returns nil for a request without an XID that is shadowed or over. A worker that such a
-// request has started may serve other requests later.
+// UnlessLost returns nil for a request without an XID that is shadowed.
 func (s *Scope) UnlessLost() *Scope {
-	if s.IsShadowed() || (s.Is(LocalByDefault) && !s.IsServing.Load()) {
+	if s.IsShadowed() {
 		return nil
 	}
 	return s
@@ -219,7 +234,7 @@ func (s *Scope) Finish() {
 	s.finished = true
 }
 
-// End records that the owner of a finished scope has no more questions for its work.
+// End records that the owner or the middleware of a finished scope has no more questions for its work.
 func (s *Scope) End() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -230,7 +245,7 @@ func (s *Scope) End() {
 func (s *Scope) HasEnded() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.ended || (s.Kind == Request && s.finished && !s.IsServing.Load())
+	return s.ended
 }
 
 // Objection says why a finished scope must not report success, or returns "".

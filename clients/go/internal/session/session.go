@@ -112,6 +112,9 @@ func (s *Session) Bind(ctx context.Context) error {
 func (s *Session) Join(ctx context.Context) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	if err := s.awaitDecision(ctx); err != nil {
+		return err
+	}
 	s.isStale = true
 	if err := s.bind(ctx); err != nil {
 		return err
@@ -121,7 +124,7 @@ func (s *Session) Join(ctx context.Context) error {
 }
 
 func (s *Session) bind(ctx context.Context) error {
-	own := ownScope(ctx)
+	own := s.ownScope(ctx)
 	s.bound = own
 	if s.tx == nil && s.status != Unknown {
 		s.turnTo(own)
@@ -203,7 +206,23 @@ func (s *Session) Chore(work func() error) error {
 	return work()
 }
 
-func ownScope(ctx context.Context) *scope.Scope { return scope.From(ctx).UnlessLost() }
+// awaitDecision makes late work wait, unless the connection may hold locks. It releases mu meanwhile.
+func (s *Session) awaitDecision(ctx context.Context) error {
+	if !scope.From(ctx).IsOver() || len(s.running) > 0 || s.mayBeInTransaction() {
+		return nil
+	}
+	s.mu.Unlock()
+	defer s.mu.Lock()
+	return scope.Await(ctx)
+}
+
+func (s *Session) ownScope(ctx context.Context) *scope.Scope {
+	// A local transaction that has outlived its scope stays closed, even after the commit.
+	if isGlobal(s.told) && s.mayBeInTransaction() {
+		return scope.Original(ctx).UnlessLost()
+	}
+	return scope.Known(ctx).UnlessLost()
+}
 
 // route returns the scope in which a statement runs, given that of its context.
 func (s *Session) route(own *scope.Scope) *scope.Scope {

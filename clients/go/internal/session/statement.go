@@ -44,6 +44,9 @@ func (s *Session) start(ctx context.Context, text string, isPreparing bool) (con
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	if err := s.awaitDecision(ctx); err != nil {
+		return ctx, nil, err
+	}
 	st := &Statement{session: s, isPreparing: isPreparing, began: scope.Now(), attempt: scope.AttemptOf(ctx), locals: scope.LocalsOf(ctx)}
 	if s.tx != nil {
 		st.began, st.attempt = s.tx.began, cmp.Or(st.attempt, s.tx.attempt)
@@ -62,6 +65,7 @@ func (s *Session) start(ctx context.Context, text string, isPreparing bool) (con
 		if SQLState(err) != "" {
 			st.lose(err)
 		}
+		st.warnIfRefused(err)
 		return ctx, nil, err
 	}
 	if st.kind == rollBack && !isPreparing {
@@ -73,7 +77,7 @@ func (s *Session) start(ctx context.Context, text string, isPreparing bool) (con
 
 func (st *Statement) join(ctx context.Context, text string) error {
 	s := st.session
-	st.scope = s.route(ownScope(ctx))
+	st.scope = s.route(s.ownScope(ctx))
 	if s.cannotJoin(st.scope) {
 		if err := check(ctx, s, s.told); err != nil {
 			return err
@@ -157,6 +161,7 @@ func (st *Statement) record(err error) {
 	if s.mayLoseMark && slices.ContainsFunc(st.parts, kind.controlsTransaction) {
 		s.marked = unsure
 	}
+	st.warnIfRefused(err)
 	s.readAnnouncement()
 	if !st.isPreparing {
 		st.follow(err)
@@ -196,6 +201,12 @@ func (st *Statement) endInTransaction(err error) {
 	// The application knew of a failure before it responded, and does not count on that statement.
 	if (err == nil && isWork) || (err != nil && st.kind != rollBack && st.scope.HasPromised(st.began)) {
 		s.tx.hasWork = true
+	}
+}
+
+func (st *Statement) warnIfRefused(err error) {
+	if state := SQLState(err); state == Refused || state == readOnlyTransaction || errors.Is(err, scope.ErrFinished) {
+		st.scope.WarnOfRefusal("to write")
 	}
 }
 

@@ -5,7 +5,6 @@ import (
 	"context"
 	"database/sql/driver"
 	"errors"
-	"fmt"
 	"log/slog"
 
 	"accede/internal/gate"
@@ -15,31 +14,24 @@ import (
 
 // Conn is a wrapped connection.
 type Conn struct {
-	raw      *Raw
+	pool     *Pool
+	raw      *Raw // checkOut may replace it, along with its session
 	session  *session.Session
 	acquirer *scope.Scope // of the context that took it from the pool, if database/sql has said so
-	broken   bool
-	gate     *gate.SQL // may be nil
 	ticket   *gate.Ticket
+	prepared int // the statements that are open
+	isOpen   bool
+	isUsed   bool // since it was taken from the pool
+	broken   bool
 }
 
 // ShareSession lets the hooks for one driver find the session of a wrapped connection. Only an init
 // function may set it.
 var ShareSession = func(driver.Conn, *session.Session) {}
 
-// New wraps a connection that was opened with ctx. The session must be the only one for it.
-func New(ctx context.Context, raw *Raw, s *session.Session) *Conn {
-	// database/sql passes a connection between callers, so it is not bound to the one that opened it.
-	s.Release()
-	ShareSession(raw.Inner, s)
-	return &Conn{raw: raw, session: s, acquirer: scope.From(ctx)}
-}
-
-// SetGate gives a new connection its pool's gate, and the ticket with which it was opened.
-func SetGate(c *Conn, g *gate.SQL, ticket *gate.Ticket) { c.gate, c.ticket = g, ticket }
-
 // Unwrap returns the driver's own connection, for [database/sql.Conn.Raw].
 func (c *Conn) Unwrap() driver.Conn {
+	c.isUsed = true
 	// After a failure, a connection to the proxy for PostgreSQL is lost or its local transaction has failed, so it cannot write.
 	if err := c.session.Expose(c.acquirer); err != nil {
 		c.broken = true
@@ -58,17 +50,26 @@ func (c *Conn) notSent(ctx context.Context, err error) error {
 		c.broken = c.broken || c.session.IsMySQL()
 		if session.SQLState(err) != session.Refused && ctx.Err() == nil {
 			// The statement was not sent, so database/sql may retry it on another connection.
-			err = fmt.Errorf("%w: %w", driver.ErrBadConn, err)
+			err = asBadConn(err)
 		}
 	}
 	return err
 }
 
+// start is [session.Session.Start] for database/sql.
+func (c *Conn) start(ctx context.Context, text string) (context.Context, *session.Statement, error) {
+	if err := c.beforeUse(ctx); err != nil {
+		return ctx, nil, err
+	}
+	ctx, statement, err := c.session.Start(ctx, text)
+	return ctx, statement, c.notSent(ctx, err)
+}
+
 // exec sends a statement that is over when send returns.
 func (c *Conn) exec(ctx context.Context, text string, send func(context.Context) (driver.Result, error)) (result driver.Result, err error) {
-	ctx, statement, err := c.session.Start(ctx, text)
+	ctx, statement, err := c.start(ctx, text)
 	if err != nil {
-		return nil, c.notSent(ctx, err)
+		return nil, err
 	}
 	defer func() { err = statement.End(err) }()
 	if result, err = send(ctx); err == nil && result != nil {
@@ -81,9 +82,9 @@ func (c *Conn) exec(ctx context.Context, text string, send func(context.Context)
 
 // query sends a statement that is over when its rows are closed.
 func (c *Conn) query(ctx context.Context, text string, send func(context.Context) (driver.Rows, error)) (driver.Rows, error) {
-	ctx, statement, err := c.session.Start(ctx, text)
+	ctx, statement, err := c.start(ctx, text)
 	if err != nil {
-		return nil, c.notSent(ctx, err)
+		return nil, err
 	}
 	inner, err := send(ctx)
 	if err != nil {
@@ -108,6 +109,9 @@ func (c *Conn) Prepare(query string) (driver.Stmt, error) {
 }
 
 func (c *Conn) PrepareContext(ctx context.Context, query string) (driver.Stmt, error) {
+	if err := c.beforeUse(ctx); err != nil {
+		return nil, err
+	}
 	ctx, statement, err := c.session.StartPreparing(ctx, query)
 	if err != nil {
 		return nil, c.notSent(ctx, err)
@@ -116,6 +120,7 @@ func (c *Conn) PrepareContext(ctx context.Context, query string) (driver.Stmt, e
 	if err = statement.End(err); err != nil {
 		return nil, err
 	}
+	c.prepared++
 	return stmt{inner, c, query}, nil
 }
 
@@ -124,9 +129,9 @@ func (c *Conn) Begin() (driver.Tx, error) {
 }
 
 func (c *Conn) BeginTx(ctx context.Context, opts driver.TxOptions) (driver.Tx, error) {
-	ctx, statement, err := c.session.Start(ctx, "begin")
+	ctx, statement, err := c.start(ctx, "begin")
 	if err != nil {
-		return nil, c.notSent(ctx, err)
+		return nil, err
 	}
 	inner, err := c.raw.begin(ctx, opts)
 	c.raw.inTx = c.raw.inTx || err == nil
@@ -152,15 +157,8 @@ func (c *Conn) CheckNamedValue(value *driver.NamedValue) error {
 
 // ResetSession is called with the context of the next user.
 func (c *Conn) ResetSession(ctx context.Context) error {
-	user := scope.PoolUserOf(ctx)
-	c.gate.NoteUse(user)
-	if user != nil && c.gate.IsInDriver() {
-		var mayGo bool
-		if c.ticket, mayGo = c.gate.TryEnter(user); !mayGo {
-			// A waiter must not keep a connection to the server. The last try of database/sql opens a new
-			// one, and waits before it does.
-			return driver.ErrBadConn
-		}
+	if err := c.checkOut(ctx); err != nil {
+		return asBadConn(err)
 	}
 	c.acquirer = scope.From(ctx)
 	if inner, ok := c.raw.Inner.(driver.SessionResetter); ok {
@@ -173,15 +171,14 @@ func (c *Conn) ResetSession(ctx context.Context) error {
 func (c *Conn) IsValid() bool {
 	c.session.Release()
 	c.ticket.Release()
-	c.acquirer, c.ticket = nil, nil
+	c.acquirer, c.ticket, c.isUsed = nil, nil, false
 	inner, ok := c.raw.Inner.(driver.Validator)
 	return !c.broken && (!ok || inner.IsValid())
 }
 
 func (c *Conn) Close() error {
-	c.session.Release()
 	defer c.ticket.Release()
-	return c.raw.Inner.Close()
+	return c.disconnect()
 }
 
 type tx struct {

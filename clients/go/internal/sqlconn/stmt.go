@@ -30,7 +30,10 @@ func (s stmt) CheckNamedValue(value *driver.NamedValue) error {
 	return s.conn.CheckNamedValue(value)
 }
 
-func (s stmt) Close() error { return s.conn.session.Chore(s.Stmt.Close) }
+func (s stmt) Close() error {
+	s.conn.prepared--
+	return s.conn.session.Chore(s.Stmt.Close)
+}
 
 func execPrepared(ctx context.Context, prepared driver.Stmt, args []driver.NamedValue) (driver.Result, error) {
 	if inner, ok := prepared.(driver.StmtExecContext); ok {

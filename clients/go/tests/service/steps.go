@@ -40,12 +40,33 @@ func runSteps(w http.ResponseWriter, r *http.Request) (err error) {
 		tx.Commit()
 	}
 	w.Header().Set("Content-Type", "application/json")
-	if err != nil {
-		log.Print(err)
-		current.Error, current.status = nameOf(err), http.StatusInternalServerError
-	}
+	current.noteFailure(err)
 	w.WriteHeader(current.status)
 	return json.NewEncoder(w).Encode(current)
+}
+
+func (r *run) noteFailure(err error) {
+	if err != nil {
+		log.Print(err)
+		r.Error, r.status = nameOf(err), http.StatusInternalServerError
+	}
+}
+
+// later runs the steps once the URL has responded, and posts their result there.
+func later(ctx context.Context, url string, steps []any) {
+	report := func(value any) {
+		body, _ := json.Marshal(value)
+		response, err := http.Post(url, "application/json", bytes.NewReader(body))
+		if err != nil {
+			log.Print(err)
+			return
+		}
+		response.Body.Close()
+	}
+	report(struct{}{})
+	late := run{Notes: []string{}}
+	late.noteFailure(late.steps(ctx, steps))
+	report(late)
 }
 
 func nameOf(err error) string {
@@ -117,6 +138,16 @@ func (r *run) step(ctx context.Context, name string, args []any) error {
 		return accede.Retry(ctx, inner)
 	case "lose":
 		return inner(context.Background())
+	case "later":
+		go later(context.WithoutCancel(ctx), args[0].(string), args[1].([]any))
+		return nil
+	case "after_block":
+		xid, err := accede.ParseXID(args[0].(string))
+		if err != nil {
+			return err
+		}
+		// WithXID has no end that a goroutine could outlive.
+		return inner(accede.WithXID(ctx, xid))
 	case "catch":
 		if err := inner(ctx); err != nil {
 			r.Notes = append(r.Notes, nameOf(err))
