@@ -11,6 +11,7 @@ import java.time.Duration;
 import java.util.List;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CountDownLatch;
+import java.util.concurrent.CyclicBarrier;
 import java.util.concurrent.ExecutionException;
 import java.util.concurrent.ExecutorService;
 import java.util.concurrent.Executors;
@@ -141,6 +142,22 @@ class PoolGateTest {
             }
             inside.await();
         }));
+    }
+
+    @Test
+    void ordersThatShareNoRowUseTheWholePool() throws Exception {
+        // The last connection is lent once two orders have ended. With two stalls for each trio, these would time out.
+        try (var small = new Customers(3, true)) {
+            var arrivals = new AtomicInteger();
+            var firstPair = new CyclicBarrier(2);
+            var trio = new CyclicBarrier(3);
+            awaitAll(placeAll(2 + 3 * 20, () -> {
+                Connection kept = small.source.getConnection();
+                try (kept) {
+                    (arrivals.incrementAndGet() <= 2 ? firstPair : trio).await();
+                }
+            }));
+        }
     }
 
     @Test

@@ -59,7 +59,7 @@ final class PoolReporter {
     }
 
     private static List<String> oldest(List<Xid> xids) {
-        return xids.stream().map(Xid::bits).sorted().distinct().limit(MAX_REPORTED).map(String::valueOf).toList();
+        return xids.stream().map(Xid::bits).sorted().limit(MAX_REPORTED).map(String::valueOf).toList();
     }
 
     /** Names a pool for operators. */

@@ -1,5 +1,6 @@
 package accede;
 
+import java.lang.System.Logger.Level;
 import java.lang.reflect.Method;
 import java.sql.SQLException;
 import java.util.Collections;
@@ -12,6 +13,7 @@ import javax.sql.DataSource;
 
 /** Finds the pool behind a data source, and the one {@link PoolGate} that all its wrappers share. */
 final class Pools {
+    private static final boolean HAS_GATES = isOn(System.getenv("ACCEDE_POOL_GATE"));
     private static final String HIKARI = "HikariCP";
     private static final int HIKARI_DEFAULT_SIZE = 10;
     /** By name, because a service has few of them. */
@@ -31,6 +33,14 @@ final class Pools {
     private Pools() {
     }
 
+    static boolean isOn(String setting) {
+        if (setting != null && !setting.matches("on|off|")) {
+            System.getLogger(PoolGate.class.getName()).log(Level.WARNING,
+                    "ACCEDE_POOL_GATE is \"{0}\", so the pool gate stays on; use on or off", setting);
+        }
+        return !"off".equals(setting);
+    }
+
     private static Optional<Kind> kind(String name, String className, String getter) {
         try {
             Class<?> type = Class.forName(className, false, Pools.class.getClassLoader());
@@ -43,7 +53,7 @@ final class Pools {
     /** Waits until the current thread may take a connection, and returns what to run once that is back. */
     static Runnable enter(DataSource source) throws SQLException {
         Scope scope = XidContext.scope();
-        Pool pool = scope.xid == null || scope.isFinished() ? null : find(source);
+        Pool pool = !HAS_GATES || scope.xid == null || scope.isFinished() ? null : find(source);
         return pool == null || pool.size() < PoolGate.MIN_SIZE ? () -> { } : pool.gate().enter(scope, pool.size());
     }
 
