@@ -107,6 +107,33 @@ def test_uncontended_transactions_get_past_the_limit():
     asyncio.run(main())
 
 
+def test_orders_that_share_no_row_use_the_whole_pool():
+    @accede.transaction("order")
+    async def order(pool, begun, groups):
+        await begun.wait()
+        async with pool.acquire():
+            await groups.pop().wait()
+
+    async def main():
+        # The last connection is lent only after two orders have ended.
+        groups = [asyncio.Barrier(3)] * 9 + [asyncio.Barrier(2)] * 2
+        begun = asyncio.Barrier(len(groups))
+        async with asyncpg.create_pool(PROXY_URL, min_size=0, max_size=3) as pool:
+            accede.asyncpg.install(pool)
+            await asyncio.gather(*(order(pool, begun, groups) for _ in range(len(groups))))
+
+    asyncio.run(main())
+
+
+def test_the_gate_can_be_turned_off(engine, monkeypatch, caplog):
+    monkeypatch.setattr(_checks, "_warned", {})
+    for value, admitted in [("off", set()), ("on", {XID}), ("no", {XID}), ("no", {XID})]:
+        monkeypatch.setenv("ACCEDE_POOL_GATE", value)
+        with accede.use_xid(XID), engine.connect():
+            assert engine.pool._accede_gate._queue.admitted == admitted
+    assert caplog.text.count("ACCEDE_POOL_GATE") == 1
+
+
 def test_a_stalled_gate_opens_without_the_coordinator(engine, monkeypatch, caplog):
     monkeypatch.setattr(_pool_queue, "_STALL_SECONDS", 0.1)
     monkeypatch.setattr(_checks, "_warned", {})

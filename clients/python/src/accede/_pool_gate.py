@@ -87,7 +87,7 @@ class PoolGate:
 
     def _add(self) -> Checkout | None:
         scope = current_scope()
-        if scope.xid is None or self._size() < _MIN_SIZE:
+        if scope.xid is None or self._size() < _MIN_SIZE or _is_off():
             return None
         # First, so that a scope that is ending either sees this gate or is seen to be finished.
         scope.pool_gates.add(self)
@@ -162,6 +162,15 @@ class PoolGate:
                 f"must go first, so they may be slow: {error}",
             )
         self._change(lambda: self._queue.follow_advice(holders, is_contended))
+
+
+def _is_off() -> bool:
+    value = os.environ.get("ACCEDE_POOL_GATE") or "on"
+    if value not in ("on", "off"):
+        warn_once(
+            "pool gate", f"ACCEDE_POOL_GATE is {value!r}, so the gate stays on; use on or off"
+        )
+    return value == "off"
 
 
 def _oldest(xids: Iterable[str]) -> list[str]:
