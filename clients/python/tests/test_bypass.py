@@ -2,22 +2,27 @@
 
 import asyncio
 import io
+import re
 from contextlib import closing, suppress
 from functools import partial
+from pathlib import Path
 
 import asyncpg
 import django_project  # noqa: F401
 import psycopg
 import psycopg2
+import pymysql
 import pytest
 from django.db import NotSupportedError, connections
 from engines import MYSQL_ASYNC, MYSQL_SYNC, make_engine, on_every_driver
 from mysql_support import ask
+from pymysql.constants.CLIENT import MULTI_STATEMENTS
 from sqlalchemy import text
 from sqlalchemy.exc import DBAPIError
 from support import (
     DIRECT_URL,
     HELD_DIRECT_URL,
+    MARIADB_URL,
     MYSQL_DIRECT_URL,
     XID,
     connect,
@@ -28,9 +33,10 @@ from support import (
 )
 
 import accede.asyncpg
+import accede.mysql
 
 ADD, READ = "INSERT INTO visit VALUES ('refused')", "SELECT count(*) FROM visit"
-WRITES = [ADD, "SELECT add_visit()", "SELECT * FROM adding_visit", "CREATE TABLE copied (n int)"]
+WRITES = [ADD, "SELECT add_visit()", "SELECT * FROM adding_visit"]
 OWN_WRITES = {
     "postgresql": [
         f"EXPLAIN ANALYZE {ADD}",
@@ -40,8 +46,8 @@ OWN_WRITES = {
         "EXECUTE adding",
     ],
     "mysql": [
-        "SET @n = add_visit()",
-        f"/*! {ADD} */",
+        "SELECT `add_visit` () FOR UPDATE",
+        "SELECT /*! add_visit */ () FOR UPDATE",
         f"COMMIT; {ADD}",
         "DO add_visit()",
         "SET @n = add_visit(), `autocommit` = 1",
@@ -50,9 +56,6 @@ OWN_WRITES = {
 }
 SCRIPTS = [
     "SELECT 1; SELECT add_visit()",
-    "COMMIT; SELECT add_visit()",
-    "SET TRANSACTION READ WRITE; SELECT add_visit()",
-    'SET "transaction_read_only" = off; SELECT add_visit()',
     r"SELECT $a$'$a$, E'\'', 1 AS a$$; END; SELECT add_visit() -- '$$",
 ]
 refused = partial(pytest.raises, match="connect to accede proxy")
@@ -72,6 +75,59 @@ def visits():
         for name in ("VIEW adding_visit", "FUNCTION add_visit", "TABLE visit"):
             connection.execute(f"DROP {name}")
             ask(f"DROP {name}")
+
+
+def shared_statements(section):
+    """Returns the section's setup, and its statements with their verdicts."""
+    table = (Path(__file__).parents[2] / "testing/direct-statements.txt").read_text()
+    lines = re.findall(r"^(\w+) +(.*)", table.split(f"[{section}]")[1].split("\n[")[0], re.M)
+    setup = [statement for verdict, statement in lines if verdict == "setup"]
+    return setup, [line for line in lines if line[0] != "setup"]
+
+
+def connect_mariadb(autocommit):
+    options = {"autocommit": autocommit, "client_flag": MULTI_STATEMENTS, "ssl_disabled": True}
+    return accede.mysql.install(pymysql.connect(**mysql_login(MARIADB_URL), **options))
+
+
+@pytest.mark.parametrize("autocommit", [True, False])
+@pytest.mark.parametrize(
+    ("section", "url", "open_connection"),
+    [
+        ("postgresql", DIRECT_URL, partial(connect, DIRECT_URL)),
+        ("mysql", MARIADB_URL, connect_mariadb),
+    ],
+    ids=["postgresql", "mysql"],
+)
+def test_the_shared_statements(section, url, open_connection, autocommit):
+    def verdict_on(statement):
+        try:
+            with accede.use_xid(XID):
+                connection.cursor().execute(statement)
+                connection.commit()
+        except connection.NotSupportedError as error:
+            # Whatever the refusal has left behind must be harmless.
+            connection.commit()
+            return "refused" if "connect to accede proxy" in str(error) else error
+        return "runs"
+
+    setup, expected = shared_statements(section)
+    with closing(open_connection(autocommit=autocommit)) as connection:
+        for statement in setup:
+            connection.cursor().execute(statement)
+        connection.commit()
+        assert [(verdict_on(statement), statement) for _, statement in expected] == expected
+    assert not direct("SELECT 1 FROM ledger WHERE account = 'direct'", url=url)
+
+
+def test_plain_selects_run_where_no_guard_can():
+    with connect(HELD_DIRECT_URL) as connection, accede.use_xid(XID):
+        with connection.pipeline():
+            assert connection.execute("SELECT abs(%s)", [-1]).fetchone() == (1,)
+        with connection.cursor("held", withhold=True) as cursor:
+            assert cursor.execute("SELECT 1").fetchone() == (1,)
+    with closing(connect_mariadb(autocommit=True)) as connection, accede.use_xid(XID):
+        connection.cursor().execute("SELECT 1; SELECT 2")
 
 
 def count(kind, url=HELD_DIRECT_URL):
@@ -149,7 +205,7 @@ def test_the_other_paths_of_psycopg2():
         for write in [
             lambda: cursor().callproc("add_visit"),
             lambda: cursor().copy_from(io.StringIO("refused"), "visit"),
-            lambda: cursor().execute(query=SCRIPTS[1]),
+            lambda: cursor().execute(query="COMMIT; SELECT add_visit()"),
             lambda: cursor("held", withhold=True).execute("SELECT add_visit()"),
         ]:
             with refused(psycopg2.NotSupportedError) as raised:

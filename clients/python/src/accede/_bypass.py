@@ -10,7 +10,7 @@ from ._checks import are_on, refuses
 from ._connection import Link
 from ._context import current_scope
 from ._sql_errors import sqlstate
-from ._sql_text import Effect, statements_of, writes
+from ._sql_text import Effect, has_only_plain_selects, is_plain_select, statements_of, writes
 
 _PROBLEM = (
     "accede: a statement on this connection is not part of the global transaction; connect to "
@@ -20,18 +20,17 @@ _PROBLEM = (
 _FLAGS = re.IGNORECASE | re.DOTALL
 _BOUNDARY = r"(BEGIN|START|COMMIT|END|ROLLBACK|ABORT|SAVEPOINT|RELEASE)\b"
 _CONTROL = re.compile(rf"{_BOUNDARY}|(SET|RESET|SHOW)\b", _FLAGS)
-# A quoted name is left out of the statement, and could be transaction_read_only.
+# A quoted name has become a question mark, and could be transaction_read_only.
 _LIFTS_GUARD = re.compile(
     rf"{_BOUNDARY}|PREPARE\s+TRANSACTION\b"
-    r"|(RE)?SET\b(.*(READ\s+WRITE|read_only)|(\s+(LOCAL|SESSION))?\s*(=|TO\b|$))",
+    r"|(RE)?SET\b(.*(READ\s+WRITE|read_only)|(\s+(LOCAL|SESSION))?\s*\?)",
     _FLAGS,
 )
-# A read-only transaction would allow these on temporary tables.
 _WRITE = re.compile(r"(INSERT|UPDATE|DELETE|MERGE|TRUNCATE)\b", _FLAGS)
-_PROCEDURE = re.compile(r"(CALL|DO)\b", _FLAGS)
+_LOCKS_ROWS = re.compile(r"\bFOR\s+((NO\s+KEY\s+)?UPDATE|(KEY\s+)?SHARE)\b", _FLAGS)
 # This creates a table even in a read-only transaction.
 _EXPLAINED_CREATE = re.compile(r"EXPLAIN\b.*\bANALY[SZ]E\b.*\b(CREATE|INTO|EXECUTE)\b", _FLAGS)
-_RUNS_AT_COMMIT = re.compile(r"DECLARE\b.*\bWITH\s+HOLD\b", _FLAGS)
+_RUNS_AT_COMMIT = re.compile(r"DECLARE\b.*?\bWITH\s+HOLD\b(\s+FOR\b)?", _FLAGS)
 
 _MYSQL_READ_ONLY = (
     "SHOW VARIABLES WHERE Variable_name IN ('read_only', 'transaction_read_only', 'tx_read_only') "
@@ -55,23 +54,33 @@ def _check_read(link: Link, is_read_only: bool) -> None:
         raise refusal(link)
 
 
-def guard_for(link: Link, statement: object) -> Guard | None:
+def guard_for(link: Link, statement: object, can_guard: bool = True) -> Guard | None:
     """For a statement that is about to be sent to PostgreSQL. Raises if it must not be."""
     if not (link.is_direct and current_scope().xid):
         return None
     parts, is_nested = statements_of(statement), not link.autocommits()
+    is_write = any(map(_WRITE.match, parts))
     # A standby may have been promoted since its last result.
-    if link.is_standby and not any(map(_WRITE.match, parts)):
+    if link.is_standby and not is_write:
         return None
     if parts and all(map(_CONTROL.match, parts)):
         return None
-    refused = [_WRITE, _PROCEDURE, _EXPLAINED_CREATE, _LIFTS_GUARD]
-    if is_nested:
-        refused.append(_RUNS_AT_COMMIT)
-    if any(pattern.match(part) for pattern in refused for part in parts):
+    is_plain = len(parts) == 1 and is_plain_select(parts[0])
+    escapes = any(_escapes_guard(part, is_nested) for part in parts)
+    # Without the checks, the server decides, and allows a write to a temporary table.
+    if escapes or (is_write and are_on()) or not (can_guard or is_plain):
         raise refusal(link)
     _check_read(link, link.parameter("default_transaction_read_only") == "on")
+    # A read-only transaction cannot lock rows.
+    if is_plain and (not can_guard or _LOCKS_ROWS.search(parts[0])):
+        return None
     return Guard(link, is_nested)
+
+
+def _escapes_guard(code: str, is_nested: bool) -> bool:
+    if is_nested and (declaration := _RUNS_AT_COMMIT.match(code)):
+        return not is_plain_select(code[declaration.end() :])
+    return bool(_EXPLAINED_CREATE.match(code) or _LIFTS_GUARD.match(code))
 
 
 class Guard:
@@ -112,22 +121,26 @@ class MySqlGuard:
         self._counts: Sequence[Any] | None = None
         self._has_set_read_only = False
 
-    async def before(self, effects: list[Effect]) -> None:
+    async def before(self, effects: list[Effect], text: object) -> None:
         is_guarded = current_scope().xid is not None
         if is_guarded and (writes(effects) or Effect.UNGUARDABLE_READ in effects):
             raise refusal(self._link)
         if is_guarded and (Effect.READ in effects or Effect.LOCK in effects):
-            await self._open(effects)
+            await self._open(effects, text)
         else:
             await self._close(effects)
 
-    async def _open(self, effects: list[Effect]) -> None:
-        if len(effects) > 1:
+    async def _open(self, effects: list[Effect], text: object) -> None:
+        # Read-only mode covers only one statement, and refuses its locks.
+        is_plain = effects != [Effect.READ] and has_only_plain_selects(text)
+        if len(effects) > 1 and not is_plain:
             raise refusal(self._link)
         if self._is_read_only is None:
             self._is_read_only = bool(await self._send(_MYSQL_READ_ONLY))
         _check_read(self._link, self._is_read_only)
-        if self._link.autocommits():
+        if self._link.autocommits() and is_plain:
+            await self._close(effects)
+        elif self._link.autocommits():
             await self._send("SET TRANSACTION READ ONLY")
             self._has_set_read_only = True
         elif self._counts is None:

@@ -131,7 +131,7 @@ async def _with_effects(effects: list[Effect], link: MySqlLink, call: Any, *_: o
 
 
 async def _with_text(link: MySqlLink, call: Any, text: object, *_: object) -> Any:
-    return await link.run(effects_of(text) or [Effect.NONE], call)
+    return await link.run(effects_of(text) or [Effect.NONE], call, text)
 
 
 async def _reading_next(link: MySqlLink, call: Any, *_: object) -> Any:
@@ -158,7 +158,7 @@ async def _pinging(link: MySqlLink, call: Any, reconnect: object = False) -> Any
 
 async def _preparing(link: MySqlLink, call: Any, text: object) -> Any:
     statement = await link.run([Effect.NONE], call)
-    statement._accede = functools.partial(link.run, effects_of(text))
+    statement._accede = functools.partial(link.run, effects_of(text), text=text)
     statement.__class__ = _hooked_statement(statement.__class__)
     return statement
 

@@ -112,7 +112,7 @@ class MySqlLink(Link):
             self._has_asked = True
         return not self.is_direct
 
-    async def run(self, effects: list[Effect], call: Callable[[], Any]) -> Any:
+    async def run(self, effects: list[Effect], call: Callable[[], Any], text: object = None) -> Any:
         """Makes one call of the driver. Without effects, that may still switch autocommit."""
         if self._is_connecting:
             return await _result_of(call)
@@ -122,7 +122,7 @@ class MySqlLink(Link):
             if not self._has_asked and _CONTROL.issuperset(effects):
                 return await self._followed(effects, call)
             if not await self.reaches_proxy():
-                return await self._guarded(effects, call)
+                return await self._guarded(effects, call, text)
             with self.stopping():
                 await self._refuse_rest(effects)
                 if _CONTROL.issuperset(effects):
@@ -169,9 +169,9 @@ class MySqlLink(Link):
         with self._alone():
             return (await self._send(self.question))[0][0]
 
-    async def _guarded(self, effects: list[Effect], call: Callable[[], Any]) -> Any:
+    async def _guarded(self, effects: list[Effect], call: Callable[[], Any], text: object) -> Any:
         try:
-            await self._guard.before(effects)
+            await self._guard.before(effects, text)
         except Exception:
             if effects == [Effect.COMMIT]:
                 # The guard has rolled back instead.

@@ -30,6 +30,13 @@ _READS = re.compile(
 )
 _LOCKING_CLAUSE = re.compile(r"\bFOR\s+(NO\s+KEY\s+)?UPDATE\b", re.IGNORECASE)
 _WRITES = re.compile(r"\b(INSERT|UPDATE|DELETE|MERGE|INTO)\b(?!\s*\()", re.IGNORECASE)
+_PARENTHESIS = re.compile(r"(\.\s*)?([\w$?\x80-\U0010ffff]+)\s*\(")
+_HARMLESS_BEFORE_PARENTHESIS = re.compile(
+    "select|from|join|on|using|where|and|or|not|in|exists|any|all|some|array|row|values|as|by|when"
+    "|then|else|case|between|like|ilike|is|distinct|limit|offset|lateral|cast|coalesce|nullif"
+    "|greatest|least|now|lower|upper|length|abs|trim|char|varchar|numeric|decimal|timestamp"
+)
+_SELECT_WITHOUT_INTO = re.compile(r"\s*SELECT\b(?!.*(\bINTO\b|/\*))", re.IGNORECASE | re.DOTALL)
 
 
 class Effect(Enum):
@@ -75,10 +82,10 @@ _PREFIX = re.compile(r"\A\s*SET\s+STATEMENT\b.*?\bFOR\b", re.IGNORECASE | re.DOT
 
 
 def statements_of(statement: object) -> list[str]:
-    """Splits a text by PostgreSQL's rules, and leaves out its comments and all that is quoted."""
+    """Splits a text by PostgreSQL's rules, without comments and strings. A quoted name is `?`."""
     text, at, code = _outline(statement), 0, []
     while token := _TOKEN.match(text, at):
-        code.append(token["code"] or " ")
+        code.append(token["code"] or ("?" if token[0][0] == '"' else " "))
         at = _end_of_comment(text, at) if token[0] == "/*" else token.end()
     return [part.strip() for part in "".join(code).split(";") if part.strip()]
 
@@ -91,6 +98,20 @@ def only_reads(statement: object) -> bool:
 
 def is_one_select(statement: object) -> bool:
     return [part[:6].upper() for part in statements_of(statement)] == ["SELECT"]
+
+
+def is_plain_select(code: str) -> bool:
+    """Whether one of `statements_of` is a SELECT that names no function of the application."""
+    return bool(_SELECT_WITHOUT_INTO.match(code)) and all(
+        not qualifier and _HARMLESS_BEFORE_PARENTHESIS.fullmatch(word.lower())
+        for qualifier, word in _PARENTHESIS.findall(code)
+    )
+
+
+def has_only_plain_selects(text: object) -> bool:
+    """For MySQL, where a name may be quoted in two ways."""
+    code = _MYSQL_INERT.sub(lambda it: "?" if it[0][0] in '"`' else " ", _outline(text))
+    return all(map(is_plain_select, filter(str.strip, code.split(";"))))
 
 
 def effects_of(text: object) -> list[Effect]:
@@ -134,7 +155,7 @@ def _outline(statement: Any) -> str:
     """The text, without the names and values in psycopg's composed SQL, which need a connection."""
     if isinstance(statement, str):
         return statement
-    if isinstance(statement, bytes):
+    if isinstance(statement, (bytes, bytearray)):
         return statement.decode("latin-1")
     if isinstance(statement, Iterable) and not hasattr(statement, "read"):
         return "".join(map(_outline, statement))

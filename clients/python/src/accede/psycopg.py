@@ -12,7 +12,7 @@ from typing import Any, TypeVar
 from psycopg import AsyncConnection, AsyncCursor, Connection, Cursor, Error, errors
 from psycopg.sql import Composed
 
-from ._bypass import Guard, guard_for, refusal
+from ._bypass import Guard, guard_for
 from ._connection import LIBPQ_STATES, Link, State, links
 from ._databases import note_connection, note_database
 from ._psycopg_late_work import delay_late_statements
@@ -157,10 +157,8 @@ class _Link(Link):
         return errors.FeatureNotSupported(text)
 
     def open_guard(self, statement: object) -> _Steps:
-        if not (guard := guard_for(self, statement)):
+        if not (guard := guard_for(self, statement, can_guard=not self._connection()._pipeline)):
             return
-        if self._connection()._pipeline:
-            raise refusal(self)
         # A cursor that was declared elsewhere is described and fetched in one step.
         if self._guard and self.state() is not State.IDLE:
             return
