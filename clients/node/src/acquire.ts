@@ -4,9 +4,11 @@
 import { AsyncLocalStorage } from "node:async_hooks";
 
 import { bound, currentContext, currentScope, currentWork, runIn } from "./context.js";
+import { warnOnce } from "./errors.js";
 import { decisionWait } from "./late-work.js";
 import { CONNECTION_WAIT, tracked } from "./pending-work.js";
 import { type Permit, PoolGate } from "./pool-gate.js";
+import { variable } from "./settings.js";
 
 /** A smaller pool has no connection to keep in reserve. */
 const SMALLEST_GATED = 3;
@@ -15,7 +17,7 @@ export type ConnectionHook = (connection: never) => void;
 export type Gate = Pick<PoolGate, "enter"> | undefined;
 type Callback = (error: unknown, connection?: object, ...more: unknown[]) => void;
 
-const gates = new WeakMap<object, PoolGate>();
+const gates = new WeakMap<object, Gate>();
 /** The permit of each connection that is checked out. */
 const loans = new WeakMap<object, Permit>();
 /** The permit that {@link passEarly} has taken for the task's next checkout. */
@@ -25,9 +27,16 @@ export function gateOf(pool: object | undefined, kind: string, maxSize: unknown)
   if (!pool) return undefined;
   const size = Number(maxSize);
   if (!gates.has(pool) && Number.isInteger(size) && size >= SMALLEST_GATED) {
-    gates.set(pool, new PoolGate(kind, size));
+    gates.set(pool, gatesAreOn() ? new PoolGate(kind, size) : undefined);
   }
   return gates.get(pool);
+}
+
+function gatesAreOn(): boolean {
+  const value = variable("ACCEDE_POOL_GATE") ?? "on";
+  if (value !== "on" && value !== "off")
+    warnOnce("pool gate", `ACCEDE_POOL_GATE is "${value}", so the gate stays on; use on or off`);
+  return value !== "off";
 }
 
 /** Call this when a connection is released or discarded. */

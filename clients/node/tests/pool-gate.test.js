@@ -2,13 +2,104 @@
 
 import assert from "node:assert/strict";
 import { execFile } from "node:child_process";
+import { readFileSync } from "node:fs";
+import { createRequire } from "node:module";
 import { test } from "node:test";
 import { promisify } from "node:util";
 
 import { Coordinator, transaction } from "accede";
 
 import { occupyGate } from "./rush.js";
-import { barrier, eventually, gate, newPool, relay, serveJoined, warning, XID } from "./support.js";
+import {
+  barrier,
+  eventually,
+  gate,
+  locally,
+  newPool,
+  relay,
+  serveJoined,
+  warning,
+  XID,
+} from "./support.js";
+
+// The package does not export its rules.
+const { PoolQueue } = createRequire(import.meta.resolve("accede"))("./pool-queue.js");
+const EVENTS = readFileSync(new URL("gate-events.txt", import.meta.url), "utf8");
+
+const numbersIn = (text) =>
+  [...text.matchAll(/(\d+)(?:-(\d+))?/g)].flatMap(([, first, last = first]) =>
+    Array.from({ length: last - first + 1 }, (_, offset) => Number(first) + offset),
+  );
+const xidOf = (number) => String(number).padStart(16, "0");
+
+/** Returns a function that plays an event, and returns the transactions that pass. */
+function replay(size) {
+  let now = 0;
+  const queue = new PoolQueue(size, () => now);
+  const [scopes, inUse, passed] = [{}, {}, []];
+  const ask = (origin) => (number) => {
+    const scope = (scopes[number] ??= { xid: xidOf(number), origin });
+    const onPass = () => ((inUse[number] ??= []).push(checkout), passed.push(number));
+    const checkout = { scope, onPass };
+    queue.add(checkout);
+  };
+  const answer = (holders, isContended) => {
+    now += 25;
+    queue.followAdvice(holders.map(xidOf), isContended);
+  };
+  const verbs = {
+    enter: ask("transaction"),
+    call: ask("request"),
+    return: (number) => queue.remove(inUse[number].shift()),
+    end: (number) => queue.endScope(scopes[number]),
+    calm: (count) => Array.from({ length: count }, () => answer([], false)),
+    pause: (ms) => (now += ms),
+  };
+  return (verb, numbers) => {
+    if (verb === "contended") answer(numbers, true);
+    else for (const number of numbers) verbs[verb](number);
+    return passed.splice(0).sort((a, b) => a - b);
+  };
+}
+
+for (const [, size, title, events] of EVENTS.matchAll(/^pool (\d+): (.*)\n((?:.+\n)+)/gm)) {
+  test(`the shared events: ${title}`, () => {
+    const play = replay(Number(size));
+    for (const line of events.trim().split("\n")) {
+      const [event, expected] = line.split("=>");
+      assert.deepEqual(play(event.split(" ")[0], numbersIn(event)), numbersIn(expected), line);
+    }
+  });
+}
+
+test("orders that share no row get the whole pool", async (t) => {
+  // So that no waiter passes merely because the gate has stalled.
+  const now = performance.now();
+  t.mock.method(performance, "now", () => now);
+  const [pool, asked, together] = [newPool(t, { max: 3 }), barrier(5), barrier(3)];
+  let passed = 0;
+  const order = () => {
+    const haveAllAsked = asked();
+    return locally(pool, () => (++passed <= 2 ? haveAllAsked : together()));
+  };
+  await Promise.all(Array.from({ length: 5 }, () => transaction("test", order)));
+});
+
+test("ACCEDE_POOL_GATE=off removes the gate, and an unknown value does not", async (t) => {
+  t.after(() => delete process.env.ACCEDE_POOL_GATE);
+  const contended = (method, response) => method === "Report" && response.end('{"contended":true}');
+  const coordinator = new Coordinator({ addresses: await relay(t, contended) });
+  process.env.ACCEDE_POOL_GATE = "off";
+  const [ungated, together] = [newPool(t, { max: 3 }), barrier(3)];
+  const order = () => coordinator.transaction("test", () => locally(ungated, together));
+  await Promise.all([order(), order(), order()]);
+  process.env.ACCEDE_POOL_GATE = "no";
+  const [pool, warned] = [newPool(t, { max: 3 }), warning(/ACCEDE_POOL_GATE is "no"/)];
+  const occupied = await occupyGate(t, () => pool.query("SELECT 1"));
+  const waiter = occupied.coordinator.transaction("waiter", () => pool.query("SELECT 1"));
+  await Promise.all([warned, occupied.reported]);
+  await Promise.all([occupied.leave(), waiter]);
+});
 
 test("tx why names a wait at the gate, which ends at the deadline", async (t) => {
   const pool = newPool(t, { max: 3 });
