@@ -22,7 +22,7 @@ import org.junit.jupiter.params.provider.MethodSource;
 import org.postgresql.PGConnection;
 import org.postgresql.core.BaseConnection;
 
-/** A wrapped data source that leads to the server instead of the proxy. */
+/** A wrapped data source that leads to the server instead of the proxy. DirectStatementsTest has the shared cases. */
 @Tag("checks")
 class BypassTest {
     record Dialect(String function, String readOnly, List<String> reads, List<String> writes) {
@@ -37,23 +37,23 @@ class BypassTest {
 
     private static final String INSERT = "INSERT INTO item VALUES (1)";
     private static final String COUNT = "SELECT count(*) FROM item";
-    private static final List<String> WRITES = List.of(INSERT, "SELECT item_add()", "SELECT * FROM item_view",
-            "TRUNCATE item", "CREATE TABLE item_copy (n int)", "SELECT 1; " + INSERT, "COMMIT; " + INSERT,
-            "SELECT item_add() FOR UPDATE", "SELECT item_add(); SELECT no_such_column", "EXECUTE item_insert",
+    private static final List<String> WRITES = List.of("SELECT * FROM item_view", "TRUNCATE item",
+            "SELECT 1; " + INSERT, "SELECT item_add(); SELECT no_such_column", "EXECUTE item_insert",
             "SELECT '\\\\'; COMMIT; " + INSERT, "START TRANSACTION READ WRITE; " + INSERT,
             "SELECT CASE WHEN n > 1 THEN item_add() END FROM (SELECT 1 AS n UNION ALL SELECT 2) AS numbers");
     private static final Dialect POSTGRESQL = new Dialect(
             "LANGUAGE sql AS '" + INSERT + " RETURNING n'; PREPARE item_insert AS " + INSERT,
             "SET default_transaction_read_only = on",
-            List.of("/* /* */ ; end */ SELECT $a$; commit$a$; TABLE item", "EXPLAIN ANALYZE " + COUNT),
+            List.of("/* /* */ ; end */ SELECT $a$; commit$a$; TABLE item"),
             List.of("/* /* */ SET */ " + INSERT, "EXPLAIN ANALYZE " + INSERT, "SELECT 1 INTO item_copy",
                     "EXPLAIN ANALYZE SELECT 1 INTO item_copy", "COPY item FROM STDIN", "SELECT $$'$$; END; " + INSERT,
-                    "DO $$ BEGIN " + INSERT + "; END $$", "DECLARE c CURSOR WITH HOLD FOR SELECT item_add()"));
+                    "DECLARE c CURSOR WITH HOLD FOR SELECT item_add()", "RESET transaction_read_only; " + INSERT,
+                    "SELECT E'\\'', item_add(), '' FOR UPDATE", "SELECT $a$'$a$, item_add(), '' FOR UPDATE"));
     private static final Dialect MYSQL = new Dialect("READS SQL DATA BEGIN " + INSERT + "; RETURN 1; END",
             "SET SESSION TRANSACTION READ ONLY",
             List.of("/* update */ (SELECT replace('; delete', 'a', 'b') AS `insert` FROM item) -- ; drop",
                     "WITH c AS (SELECT 1) SELECT * FROM c, item FOR UPDATE"),
-            List.of("SET @a = item_add()", "SET @a = item_add(), autocommit = 1", "SELECT 1 /*!; DROP TABLE item */",
+            List.of("COMMIT; " + INSERT, "SET @a = item_add(), autocommit = 1", "SELECT 1 /*!; DROP TABLE item */",
                     "{call p()}", "SET STATEMENT max_statement_time = 1 FOR TRUNCATE item"));
 
     private final String table = "item_" + UUID.randomUUID().toString().substring(24);
@@ -121,7 +121,7 @@ class BypassTest {
             run(INSERT);
             Support.ACCEDE.transaction("direct", () -> {
                 for (String read : target.dialect.reads) {
-                    Support.assertChecked("bypasses accede proxy", () -> run(read));
+                    Support.assertChecked("(ACCEDE_CHECKS=warn allows this)", () -> run(read));
                 }
                 tryWrites(target);
                 XidContext.local(() -> run(INSERT));
@@ -153,6 +153,14 @@ class BypassTest {
             run("COMMIT");
         });
         assertEquals("1", run(COUNT));
+    }
+
+    @Test
+    void rowLockIsNoPendingWork() throws Exception {
+        connect(postgreSql("ACCEDE_TEST_HELD_DIRECT_URL", ""));
+        run(INSERT);
+        connection.setAutoCommit(false);
+        Support.assertCheckedInTransaction("bypasses accede proxy", () -> run("SELECT * FROM item FOR SHARE"));
     }
 
     @Test

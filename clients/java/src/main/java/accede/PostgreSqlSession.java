@@ -25,9 +25,10 @@ final class PostgreSqlSession implements ProxySession {
      */
     private static final int FLAGS = QueryExecutor.QUERY_SUPPRESS_BEGIN | QueryExecutor.QUERY_EXECUTE_AS_SIMPLE;
 
-    /** Stands in for the proxy's answer on a connection that bypasses it. A row lock counts as a write. */
-    private static final String SERVER_STATE =
-            "SELECT CASE WHEN pg_current_xact_id_if_assigned() IS NULL THEN 'read' ELSE 'written' END";
+    /** Stands in for the proxy's answer on a connection that bypasses it. A row lock also assigns an id. */
+    private static final String SERVER_STATE = "SELECT CASE WHEN pg_current_xact_id_if_assigned() IS NOT NULL"
+            + " AND EXISTS (SELECT FROM pg_catalog.pg_locks WHERE pid = pg_backend_pid() AND locktype = 'relation'"
+            + " AND mode NOT IN ('AccessShareLock', 'RowShareLock')) THEN 'written' ELSE 'read' END";
     /** The proxy changes this parameter with each local commit that adds writes to a global transaction. */
     private static final String WRITTEN = "accede.written";
 

@@ -3,6 +3,7 @@ package accede;
 import java.util.ArrayList;
 import java.util.List;
 import java.util.Locale;
+import java.util.Optional;
 import java.util.regex.Pattern;
 
 /**
@@ -53,6 +54,28 @@ record SqlText(List<String> heads) {
         heads.add(String.join(" ", words));
         heads.removeIf(String::isEmpty);
         return new SqlText(heads);
+    }
+
+    /**
+     * Returns a text for PostgreSQL in lower case, with empty literals and quoted names, and spaces for its comments.
+     * Returns nothing if the session's settings decide where a literal ends.
+     */
+    static Optional<String> outlineOfPostgreSql(String sql) {
+        if (sql.contains("\\'")) {
+            return Optional.empty();
+        }
+        var outline = new StringBuilder();
+        var token = POSTGRESQL.matcher(sql);
+        int at = 0;
+        while (token.find(at)) {
+            outline.append(sql, at, token.start()).append(switch (token.group().charAt(0)) {
+                case '/', '-' -> " ";
+                case '"' -> "\"\"";
+                default -> token.group("word") != null || token.group().equals(";") ? token.group() : "''";
+            });
+            at = token.group().equals("/*") ? endOfNestedComment(sql, token.end()) : token.end();
+        }
+        return Optional.of(outline.append(sql.substring(at)).toString().toLowerCase(Locale.ROOT));
     }
 
     private static int endOfNestedComment(String sql, int start) {
