@@ -76,6 +76,7 @@ class ChecksTest {
     void keyNeedsItsRequest() {
         Key.of(null, null);
         Support.assertChecked("has no request", () -> Key.of("17", null));
+        Support.assertChecked("(ACCEDE_CHECKS=warn allows this)", () -> Key.of("17", null));
     }
 
     private static void callAndConflictOnce(String method) throws Exception {

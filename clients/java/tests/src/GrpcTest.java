@@ -285,6 +285,25 @@ class GrpcTest {
 
     @Test
     @Tag("checks")
+    void failureOfACallThatIsSafeToRepeatLeavesTheTransactionAlone() throws Exception {
+        serve(new XidServerInterceptor(), (code, response) -> {
+            XidContext.safeToRepeat();
+            rows.insert(code);
+            if (code.equals("UNKNOWN")) {
+                throw Support.SOLD_OUT;
+            }
+            response.onError(Status.Code.valueOf(code).toStatus().asException());
+        });
+        Support.ACCEDE.transaction("calls", () -> {
+            failure(STRICT, "NOT_FOUND");
+            failure(new XidClientInterceptor(), "UNAVAILABLE");
+            failure(new XidClientInterceptor(), "UNKNOWN");
+        });
+        rows.expect("NOT_FOUND", "UNAVAILABLE", "UNKNOWN");
+    }
+
+    @Test
+    @Tag("checks")
     void failureAfterAWriteRollsBackOrElseIsReplaced() throws Exception {
         try (var relay = new Relay()) {
             serve(new XidServerInterceptor().client(relay.client), (code, response) -> {

@@ -456,6 +456,45 @@ class HeldResponseTest {
         var response = CLIENT.send(copy.uri(CONTAINER.url("/any/?second")).build(), BodyHandlers.ofString());
         assertTrue(response.statusCode() >= 500);
         Support.assertContains("POST /any/ wrote, and then", Support.why(xid));
+        Support.assertContains("XidContext.safeToRepeat", Support.why(xid));
+    }
+
+    @ParameterizedTest
+    @MethodSource("failures")
+    void failureOfARequestThatIsSafeToRepeatLeavesTheTransactionAlone(Handler fail) throws Exception {
+        var answer = post((request, response) -> {
+            XidContext.safeToRepeat();
+            rows.insert("kept");
+            fail.handle(request, response);
+        });
+        assertTrue(answer.statusCode() >= 500);
+        assertEquals(List.of("0"), answer.headers().allValues("x-accede-written"));
+        assertEquals(List.of(), answer.headers().allValues(StrictCall.ROLLBACK_ONLY_HEADER));
+        Support.ACCEDE.commit(xid);
+        rows.expect("kept");
+    }
+
+    @Test
+    void streamThatIsSafeToRepeatIsAbortedWithoutARollback() {
+        assertThrows(IOException.class, () -> post((request, response) -> {
+            XidContext.safeToRepeat();
+            rows.insert("kept");
+            response.getOutputStream().write(new byte[2 * MIB]);
+            response.setStatus(500);
+        }));
+        assertEquals(Outcome.ACTIVE, Support.ACCEDE.outcome(xid));
+    }
+
+    @Test
+    void pendingWorkOfARequestThatIsSafeToRepeatRollsBack() throws Exception {
+        try (Connection connection = rows.source.getConnection()) {
+            post((request, response) -> {
+                XidContext.safeToRepeat();
+                rows.insert(connection, "pending");
+                throw Support.SOLD_OUT;
+            });
+            assertEquals(Outcome.ROLLED_BACK, Support.ACCEDE.outcome(xid));
+        }
     }
 
     @Test

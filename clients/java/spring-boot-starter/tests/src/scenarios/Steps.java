@@ -149,6 +149,7 @@ class Steps {
                 case "local" -> XidContext.local(() -> all(first));
                 case "retry" -> XidContext.retry(() -> all(first));
                 case "catch" -> catching(first);
+                case "safe_to_repeat" -> XidContext.safeToRepeat();
                 case "later" -> background.start(() -> later(id, step.get(2)));
                 case "after_block" -> afterBlock(Xid.parse(id), step.get(2));
                 case "lose" -> inBareThread(first);

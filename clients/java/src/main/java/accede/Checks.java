@@ -37,7 +37,7 @@ public final class Checks {
     /** Throws an {@link IllegalStateException} if the switch {@link #refuses}. */
     public static void trip(String check, String complaint) {
         if (refuses(check, complaint)) {
-            throw new IllegalStateException(complaint);
+            throw new IllegalStateException(explain(complaint));
         }
     }
 }

@@ -8,8 +8,8 @@ import java.util.concurrent.ConcurrentHashMap;
  * service that may write. Only their rollback takes that back, so another attempt would add to it.
  */
 final class Effects {
-    static final String REPEATED = "retry cannot repeat an attempt that has called an action, a saga or another"
-            + " service; call those outside retry";
+    private static final String REPEATED = "retry cannot repeat an attempt that has called an action, a saga or"
+            + " another service; call those outside retry";
     private static final ThreadLocal<Effects> CURRENT = new ThreadLocal<>();
 
     private final Effects outer = CURRENT.get();
@@ -61,11 +61,15 @@ final class Effects {
         }
     }
 
-    /** Ends the attempt after a conflict in this transaction, or in none, and returns whether it had no effects. */
-    boolean endEmpty(Xid xid) {
+    /** Ends the attempt after a conflict in this transaction, or in none. Returns what forbids a repeat, or null. */
+    String end(Xid xid) {
         // First, so that a task either sees this or is seen.
         repeatedIn = xid;
-        return transactions.isEmpty() && (lenient.isEmpty() || !Checks.refuses("lenient call", "retry repeats an"
-                + " attempt that has called another service, whose writes then happen twice; call it outside retry"));
+        if (!transactions.isEmpty()) {
+            return REPEATED;
+        }
+        boolean isRefused = !lenient.isEmpty() && Checks.refuses("lenient call", "retry repeats an attempt that has"
+                + " called another service, whose writes then happen twice; call it outside retry");
+        return isRefused ? Checks.explain(REPEATED) : null;
     }
 }

@@ -63,7 +63,7 @@ final class HeldCall<Q, R> extends SimpleForwardingServerCall<Q, R> {
             if (status != null) {
                 // As from an error handler, after a commit that followed onCompleted has failed.
                 if (!result.isOk()) {
-                    scope.rollBackOnly("the service failed with " + result.getCode() + " after it had responded");
+                    scope.noteFailure("the service failed with " + result.getCode() + " after it had responded");
                 }
                 return;
             }
@@ -82,7 +82,7 @@ final class HeldCall<Q, R> extends SimpleForwardingServerCall<Q, R> {
             part.run();
         } catch (Throwable error) {
             noticeLeaving(Status.fromThrowable(error));
-            scope.rollBackOnly(Admission.failedAfterResponse(error));
+            scope.noteFailure(Admission.failedAfterResponse(error));
             if (!finishAfter("failed")) {
                 close(Status.UNKNOWN, new Metadata());
             }
@@ -107,7 +107,7 @@ final class HeldCall<Q, R> extends SimpleForwardingServerCall<Q, R> {
     void finishScope() {
         if (!scope.isFinished()) {
             noticeLeaving(Status.CANCELLED);
-            scope.rollBackOnly("the call ended before the service was done with it");
+            scope.noteFailure("the call ended before the service was done with it");
             finishAfter("was cancelled");
         }
     }
@@ -140,7 +140,8 @@ final class HeldCall<Q, R> extends SimpleForwardingServerCall<Q, R> {
         scope.finishRequest(status.isOk());
         boolean stands = status.isOk() ? scope.rollBackReason() == null
                 : failure.report("responded with " + status.getCode(), SERVER_ERRORS.contains(status.getCode()));
-        String objection = scope.rollBackReason();
+        boolean isHarmless = !status.isOk() && scope.mayBeRepeated();
+        String objection = isHarmless ? null : scope.rollBackReason();
         if (!stands) {
             status = Status.ABORTED.withDescription(Admission.objection(scope, objection));
             trailers = new Metadata();
@@ -152,7 +153,7 @@ final class HeldCall<Q, R> extends SimpleForwardingServerCall<Q, R> {
         messages.forEach(super::sendMessage);
         // An error may consist of trailers alone, and headers would keep its client from retrying.
         Metadata last = hasSentHeaders ? trailers : confirming(trailers);
-        last = with(last, Headers.WRITTEN, scope.hasWritten() ? "1" : "0");
+        last = with(last, Headers.WRITTEN, scope.hasWritten() && !isHarmless ? "1" : "0");
         super.close(status, objection == null ? last : with(last, StrictCall.ROLLBACK_ONLY_HEADER, "1"));
     }
 

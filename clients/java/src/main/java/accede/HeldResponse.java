@@ -131,7 +131,7 @@ final class HeldResponse extends HttpServletResponseWrapper {
             replace();
             return;
         }
-        mark();
+        mark(!isSuccess);
         // An error's body is complete whatever becomes of the scope.
         state = isSuccess ? next : State.ENDED;
         if (state == State.STREAMING) {
@@ -164,7 +164,7 @@ final class HeldResponse extends HttpServletResponseWrapper {
             container.setHeader(name, values.get(0));
             values.stream().skip(1).forEach(value -> container.addHeader(name, value));
         });
-        mark();
+        mark(false);
         sendText(container, FAILED_DEPENDENCY, Admission.objection(scope, scope.rollBackReason()));
         // Otherwise the container could put its error page in this one's place.
         container.flushBuffer();
@@ -172,14 +172,14 @@ final class HeldResponse extends HttpServletResponseWrapper {
 
     /** Finishes the scope after an exception or a timeout, for which the container may send its own error page. */
     void fail(String reason) {
-        scope.rollBackOnly(reason);
+        scope.noteFailure(reason);
         lock.lock();
         try {
             scope.finishRequest(false);
             if (!failure.report("failed", true) && state == State.HELD && !container.isCommitted()) {
                 replace();
             } else if (state == State.HELD) {
-                mark();
+                mark(true);
             }
         } catch (IOException callerIsGone) {
             // This must not hide the request's own failure.
@@ -189,10 +189,11 @@ final class HeldResponse extends HttpServletResponseWrapper {
     }
 
     /** Confirms the XID, and keeps the caller from allowing an error's status if the scope is rollback-only. */
-    private void mark() {
+    private void mark(boolean isOwnError) {
+        boolean isHarmless = isOwnError && scope.mayBeRepeated();
         container.setHeader(Headers.JOINED, scope.xid.toString());
-        container.setHeader(Headers.WRITTEN, scope.hasWritten() ? "1" : "0");
-        if (scope.rollBackReason() != null) {
+        container.setHeader(Headers.WRITTEN, scope.hasWritten() && !isHarmless ? "1" : "0");
+        if (scope.rollBackReason() != null && !isHarmless) {
             container.setHeader(StrictCall.ROLLBACK_ONLY_HEADER, "1");
         }
     }
@@ -286,7 +287,7 @@ final class HeldResponse extends HttpServletResponseWrapper {
     /** An error handler resets the response first, which is the only sign that a stream has failed. */
     private void requireUnreleased() {
         if (state == State.STREAMING || state == State.REPLACED) {
-            scope.rollBackOnly("the service failed after its response had been released");
+            scope.noteFailure("the service failed after its response had been released");
             throw new IllegalStateException("the response has been released");
         }
     }
@@ -294,7 +295,7 @@ final class HeldResponse extends HttpServletResponseWrapper {
     @Override
     public void setStatus(int status) {
         if (state == State.STREAMING && status >= SC_BAD_REQUEST) {
-            scope.rollBackOnly("the service set the status " + status + " after its response had been released");
+            scope.noteFailure("the service set the status " + status + " after its response had been released");
         }
         if (state != State.REPLACED && ending == null) {
             super.setStatus(status);

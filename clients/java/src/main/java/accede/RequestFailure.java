@@ -35,13 +35,17 @@ final class RequestFailure {
      * Otherwise the response must be replaced by one that transports do not retry.
      */
     boolean report(String failure, boolean isServerError) {
-        if (isExcused || !scope.hasWritten()) {
+        if (isExcused || scope.mayBeRepeated() || !scope.hasWritten()) {
             return true;
         }
-        String reason = request + " wrote, and then " + failure;
-        if (!isServerError && scope.rollBackReason() == null && !Checks.refuses("error after a write", reason
-                + ", so a caller that allows this status commits the write; refuse a request before it writes")) {
-            return true;
+        String event = request + " wrote, and then " + failure;
+        String reason = scope.isMarked() ? event : event + "; if that is safe to repeat, call XidContext.safeToRepeat";
+        if (!isServerError && scope.rollBackReason() == null) {
+            if (!Checks.refuses("error after a write", event + ", so a caller that allows this status commits the"
+                    + " write; refuse a request before it writes")) {
+                return true;
+            }
+            reason = Checks.explain(reason);
         }
         scope.rollBackOnly(reason);
         if (isRolledBack == null) {

@@ -73,9 +73,10 @@ final class Retry {
                 }
                 previous = error;
                 long pause = ThreadLocalRandom.current().nextLong(longest);
-                if (isConflict(error) && !attempt.effects.endEmpty(scope.xid)) {
-                    scope.rollBackOnly(Effects.REPEATED);
-                    LOG.log(Level.WARNING, Effects.REPEATED);
+                String objection = isConflict(error) ? attempt.effects.end(scope.xid) : null;
+                if (objection != null) {
+                    scope.rollBackOnly(objection);
+                    LOG.log(Level.WARNING, objection);
                     throw error;
                 }
                 boolean isWorthIt = isConflict(error)

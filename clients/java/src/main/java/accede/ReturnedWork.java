@@ -39,7 +39,7 @@ public final class ReturnedWork {
             if (XidContext.scope().rollBackReason() == null) {
                 // In this order, so that a future which fails in between is seen by one of them.
                 unfinished(name, result).filter(complaint -> Checks.refuses("returned work", complaint))
-                        .ifPresent(XidContext::rollBackOnly);
+                        .map(Checks::explain).ifPresent(XidContext::rollBackOnly);
                 if (result instanceof Future<?> future && hasFailed(readable(future))) {
                     XidContext.rollBackOnly(name + " returned a future that had failed; wait for it to get its error");
                 }

@@ -46,6 +46,9 @@ final class Scope {
     private volatile boolean isFinished;
     private volatile boolean isRequestRunning;
     private volatile String rollBackReason;
+    /** Whether it is rollback-only for another reason than its request's failure. */
+    private volatile boolean isMarked;
+    private volatile boolean isSafeToRepeat;
 
     private Scope(Xid xid, Duration timeLeft, Accede client, boolean isBorrowed) {
         this.xid = xid;
@@ -141,10 +144,29 @@ final class Scope {
     }
 
     void rollBackOnly(String reason) {
+        isMarked = xid != null;
         // Nobody else looks at a borrowed scope after its end.
         if (keepReason(reason) && isBorrowed && isFinished) {
             Accede.orDefault(client).tryRollBack(xid, reason);
         }
+    }
+
+    /** The request has failed. Unlike {@link #rollBackOnly}, that does not count if it {@link #mayBeRepeated}. */
+    void noteFailure(String reason) {
+        keepReason(reason);
+    }
+
+    boolean isMarked() {
+        return isMarked;
+    }
+
+    void noteSafeToRepeat() {
+        isSafeToRepeat = true;
+    }
+
+    /** Whether the request's failure leaves the transaction alone, whatever it has written. */
+    boolean mayBeRepeated() {
+        return isSafeToRepeat && !isMarked;
     }
 
     private synchronized boolean keepReason(String reason) {
@@ -206,7 +228,7 @@ final class Scope {
         String complaint = "a local transaction met a deadlock or a serialization failure and was not repeated, so its"
                 + " work is missing; let the error through, or use XidContext.retry";
         if (hasConflict && rollBackReason == null && Checks.refuses("caught conflict", complaint)) {
-            rollBackOnly(complaint);
+            rollBackOnly(Checks.explain(complaint));
         }
     }
 

@@ -88,7 +88,7 @@ public final class StrictCall {
     private String describeUnread() {
         String complaint = "the response to the call " + name + " was not read to its end, so its service may still"
                 + " fail; read all of it inside the transaction";
-        return awaitsBody() && Checks.refuses("unread body", complaint) ? complaint : null;
+        return awaitsBody() && Checks.refuses("unread body", complaint) ? Checks.explain(complaint) : null;
     }
 
     /**
@@ -138,8 +138,9 @@ public final class StrictCall {
         if (!Checks.refuses("unconfirmed call", complaint)) {
             return null;
         }
-        XidContext.rollBackOnly(scope, complaint);
-        return complaint;
+        String refusal = Checks.explain(complaint);
+        XidContext.rollBackOnly(scope, refusal);
+        return refusal;
     }
 
     /** Whether {@link #check} has found a body that has yet to be read to its end. */
@@ -172,7 +173,7 @@ public final class StrictCall {
             String complaint = "the call " + name + " wrote, and then failed with a status that is allowed, so a commit"
                     + " keeps its write; have that service refuse a request before it writes";
             if (Checks.refuses("allowed error after a write", complaint)) {
-                XidContext.rollBackOnly(scope, complaint);
+                XidContext.rollBackOnly(scope, Checks.explain(complaint));
             }
         }
         scope.untrack(inFlight);

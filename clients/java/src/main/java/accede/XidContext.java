@@ -131,6 +131,18 @@ public final class XidContext {
     }
 
     /**
+     * Declares that the writes of the current request are idempotent, so that its failure after a write does not roll
+     * the transaction back. {@link #rollBackOnly} and pending work still do. It does nothing outside a request under
+     * an XID.
+     */
+    public static void safeToRepeat() {
+        Scope scope = scope();
+        if (scope.isServingTransaction()) {
+            scope.noteSafeToRepeat();
+        }
+    }
+
+    /**
      * Runs the action once the transaction has committed, or at once outside a transaction. It runs as in
      * {@link #local(Action)}, and its errors are only logged. A crash loses it; {@link Messages#publish} does not.
      *

@@ -171,9 +171,10 @@ public final class StrictCapability implements Capability {
             String failure = (status == 0 ? "an IOException" : "status " + status) + where()
                     + ", and was repeated although it may have written";
             // A response that says nothing about writes often comes from a gateway.
-            if (status == 0 || reportsWrites || isRollbackOnly
-                    || Checks.refuses("repeated call", "a Feign call failed with " + failure)) {
+            if (status == 0 || reportsWrites || isRollbackOnly) {
                 call.failed(failure);
+            } else if (Checks.refuses("repeated call", "a Feign call failed with " + failure)) {
+                call.failed(Checks.explain(failure));
             }
         }
 
