@@ -38,7 +38,6 @@ func (d *Defined[I, R]) Call(ctx context.Context, input I) (result R, err error)
 	}()
 	scope.AttemptOf(ctx).ActIn(s)
 	s.NoteWrite()
-	defer scope.YieldPools(ctx)()
 	if branch, addErr := d.add(ctx, s, input); addErr != nil {
 		err = &ActionError{d.name, addErr}
 	} else {

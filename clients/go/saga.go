@@ -85,7 +85,6 @@ func (c *Client) joinSaga(ctx context.Context, s *scope.Scope, name string, step
 	}
 	scope.AttemptOf(ctx).ActIn(s)
 	s.NoteWrite()
-	defer scope.YieldPools(ctx)()
 	plan["commit_when_done"] = false
 	answer, err := c.startSaga(ctx, s, plan, deadline)
 	switch {

@@ -61,7 +61,6 @@ func (t transport) send(r *http.Request) (*http.Response, error) {
 	if !s.HasXID() {
 		return t.base.RoundTrip(r)
 	}
-	defer scope.YieldPools(r.Context())()
 	answered := s.NoteCall(!isSafe(methodOf(r)))
 	response, err := t.base.RoundTrip(r)
 	if err == nil {

@@ -48,7 +48,6 @@ func (c Client) Unary(
 	if err != nil {
 		return err
 	}
-	defer scope.YieldPools(ctx)()
 	var header, trailer metadata.MD
 	opts = append(slices.Clip(opts), grpc.Header(&header), grpc.Trailer(&trailer))
 	err = invoke(c.withMetadata(ctx), method, request, response, conn, opts...)

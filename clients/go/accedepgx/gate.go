@@ -24,8 +24,7 @@ func gateOf(pool *pgxpool.Pool) *gate.Gate {
 	found, ok := gates.Load(key)
 	if !ok {
 		size := int(pool.Stat().MaxConns())
-		// This gate sees each checkout, so the pool never has room that it does not know of.
-		found, _ = gates.LoadOrStore(key, gate.New("pgxpool.Pool", func() (int, int) { return size, size }))
+		found, _ = gates.LoadOrStore(key, gate.New("pgxpool.Pool", func() int { return size }))
 		runtime.AddCleanup(pool, gates.Delete, any(key))
 	}
 	return found.(*gate.Gate)

@@ -45,7 +45,7 @@ func OpenDB(inner driver.Connector) *sql.DB {
 	db := sql.OpenDB(hooked)
 	hooked.entry.DB = Database(db)
 	hooked.pool.Slots = sqlconn.NewSlots(db)
-	hooked.pool.Gate = gate.NewSQL(db, hooked.pool.Slots.Limit)
+	hooked.pool.Gate = gate.NewSQL(hooked.pool.Slots.Limit)
 	database.Register(hooked.entry)
 	return db
 }

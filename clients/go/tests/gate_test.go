@@ -6,7 +6,6 @@ import (
 	"crypto/rand"
 	"database/sql"
 	"database/sql/driver"
-	"errors"
 	"fmt"
 	"io"
 	"net/http"
@@ -17,6 +16,7 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"time"
 
 	"accede"
 	"accede/accedesql"
@@ -106,7 +106,6 @@ func TestGateExplainsAWaitAndEndsItAtTheDeadline(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			client := advisedClient(t, func(string) string { return `{"contended": true}` })
 			check(t, client.Transaction(t.Context(), "waits", func(ctx context.Context) error {
-				// Opened only now, so that this transaction has no reservation.
 				pool, xid := gatedPools[name](t), accede.CurrentXID(ctx)
 				read := func(ctx context.Context) error { return pool.exec(ctx, "SELECT 1") }
 				request := func(ctx context.Context, milliseconds string) error {
@@ -143,52 +142,83 @@ func TestGateExplainsAWaitAndEndsItAtTheDeadline(t *testing.T) {
 	}
 }
 
-func TestGateHoldsNobodyUpForARarelyUsedPool(t *testing.T) {
-	pool := gatedSQL(openWrapped(t, "postgres"), 3, 1)
-	read := func(ctx context.Context) error { return pool.exec(ctx, "SELECT 1") }
-	var last accede.XID
-	serve := func(ctx context.Context, handle func(context.Context) error) error {
-		last++
-		return accede.Middleware{}.Serve(ctx, http.Header{accede.Header: {last.String()}}, handle)
+// meeting returns a function that blocks until so many have called it.
+func meeting(count int32) func(context.Context) error {
+	var arrived atomic.Int32
+	together := make(chan struct{})
+	return func(ctx context.Context) error {
+		if arrived.Add(1) == count {
+			close(together)
+		}
+		select {
+		case <-together:
+			return nil
+		case <-time.After(time.Minute):
+			return fmt.Errorf("only %d of %d were inside together", arrived.Load(), count)
+		}
 	}
-	// A canceled request fails only if it has to wait.
-	admitsTwo := func() bool {
-		return serve(t.Context(), func(context.Context) error { return serve(canceled(t.Context()), nothing) }) == nil
-	}
-	equal(t, admitsTwo(), false)
-	for range 8 {
-		check(t, serve(t.Context(), nothing))
-	}
-	check(t, serve(t.Context(), read))
-	equal(t, admitsTwo(), true)
-	check(t, serve(t.Context(), read))
-	equal(t, admitsTwo(), false)
 }
 
-func TestGateStretchesABusyUnlimitedPool(t *testing.T) {
-	const base, count = 8, 12
-	db := openWrapped(t, "postgres")
-	var connected, reports atomic.Int32
-	client := advisedClient(t, func(advice string) string {
-		if connected.Load() >= base {
-			reports.Add(1)
-		}
-		return advice
-	})
+// countingReports returns a client, and how many answers on pools it has had. There are at most 40 a second.
+func countingReports(t *testing.T) (*accede.Client, *atomic.Int32) {
+	reports := new(atomic.Int32)
+	return advisedClient(t, func(advice string) string { reports.Add(1); return advice }), reports
+}
+
+func TestGateIgnoresOrdersThatHaveNoConnection(t *testing.T) {
+	gatedSQL(openWrapped(t, "postgres"), 5, 3)
+	client, reports := countingReports(t)
+	startOrders(t, client, 30, meeting(30))()
+	equal(t, reports.Load(), 0)
+}
+
+func TestGateAdmitsMoreWhileNobodyWaitsForALock(t *testing.T) {
+	for _, name := range []string{"pgxpool", "limited", "unlimited"} {
+		t.Run(name, func(t *testing.T) {
+			pool, meet := gatedPools[name](t), meeting(30)
+			startOrders(t, newClient(t, accede.Config{}), 30, func(ctx context.Context) error {
+				return cmp.Or(pool.exec(ctx, "SELECT 1"), meet(ctx), pool.exec(ctx, "SELECT 1"))
+			})()
+		})
+	}
+}
+
+// keepTogether runs orders that each keep a connection until all have one.
+func keepTogether(t *testing.T, client *accede.Client, db *sql.DB, count int) {
+	meet := meeting(int32(count))
 	startOrders(t, client, count, func(ctx context.Context) error {
 		conn, err := db.Conn(ctx)
 		if err != nil {
 			return err
 		}
 		defer conn.Close()
-		connected.Add(1)
-		for err == nil && connected.Load() < count {
-			_, err = conn.ExecContext(ctx, "SELECT pg_sleep(0.2)")
-		}
-		return err
+		return meet(ctx)
 	})()
-	// There are at most 40 a second. The rule for a stall would need 8 seconds.
-	equal(t, reports.Load() < 60, true)
+}
+
+func TestGateStretchesABusyUnlimitedPool(t *testing.T) {
+	// The rule for a stall would need longer than the meeting lasts.
+	keepTogether(t, newClient(t, accede.Config{}), openWrapped(t, "postgres"), 45)
+}
+
+func TestGateCanBeTurnedOff(t *testing.T) {
+	t.Setenv("ACCEDE_POOL_GATE", "off")
+	db := openWrapped(t, "postgres")
+	db.SetMaxOpenConns(5)
+	client, reports := countingReports(t)
+	keepTogether(t, client, db, 5)
+	equal(t, reports.Load(), 0)
+}
+
+func TestGateProtectsAHolderAmongOrdersThatBeganLongBefore(t *testing.T) {
+	pool, id, meet := gatedPools["limited"](t), rand.Text(), meeting(12)
+	check(t, pool.exec(accede.Local(t.Context()), "INSERT INTO balance VALUES ('"+id+"', 0)"))
+	take := func(ctx context.Context) error {
+		return pool.exec(ctx, "UPDATE balance SET version = version + 1 WHERE id = '"+id+"'")
+	}
+	startOrders(t, newClient(t, accede.Config{}), 12, func(ctx context.Context) error {
+		return cmp.Or(pool.exec(ctx, "SELECT 1"), meet(ctx), accede.Retry(ctx, take), pool.exec(ctx, "SELECT 1"))
+	})()
 }
 
 // hangingConnector counts the attempts to connect, which end only with their contexts.
@@ -211,38 +241,6 @@ func TestGateSendsNoBurstToASlowDatabase(t *testing.T) {
 	for xid := range accede.XID(40) {
 		go db.PingContext(accede.WithXID(t.Context(), xid+1))
 	}
-	await(t, "the stalled gate lets a waiter in", func() bool { return slow.attempts.Load() > 8 })
+	await(t, "the stalled gate lets a waiter in", func() bool { return slow.attempts.Load() > 9 })
 	equal(t, slow.attempts.Load() < 16, true)
-}
-
-func TestGateAdmitsMoreWhileNobodyWaitsForALock(t *testing.T) {
-	for _, test := range []struct {
-		pool     string
-		isHooked bool
-		count    int32
-	}{{"pgxpool", false, 8}, {"limited", true, 8}, {"limited", false, 6}} {
-		t.Run(fmt.Sprint(test), func(t *testing.T) {
-			pool, together := gatedPools[test.pool](t), make(chan struct{})
-			var arrived, reports atomic.Int32
-			service := startServer(t, http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
-				if arrived.Add(1) == test.count {
-					close(together)
-				}
-				select {
-				case <-together:
-				case <-r.Context().Done():
-				}
-			}))
-			caller, maxReports := http.DefaultClient, int32(120)
-			if test.isHooked {
-				caller, maxReports = strictClient, 60
-			}
-			client := advisedClient(t, func(advice string) string { reports.Add(1); return advice })
-			startOrders(t, client, int(test.count), func(ctx context.Context) error {
-				return errors.Join(pool.exec(ctx, "SELECT 1"), errorOf(post(ctx, caller, service)))
-			})()
-			// There are at most 40 a second, and fewer on a slow machine. The rule for a stall would need more.
-			equal(t, reports.Load() < maxReports, true)
-		})
-	}
 }

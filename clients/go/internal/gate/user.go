@@ -15,11 +15,9 @@ type User struct {
 	IsEndless bool
 	IsCalled  bool // whether the scope is a request from another service
 
-	mu           sync.Mutex // taken after that of a gate
-	isClosed     bool
-	visited      []*Gate
-	isReserved   bool
-	reservations []*Ticket
+	mu       sync.Mutex // taken after that of a gate
+	isClosed bool
+	visited  []*Gate
 }
 
 // visit reports whether the user is still open. If so, Close will tell the gate.
@@ -39,9 +37,6 @@ func (u *User) Close() {
 	u.isClosed, u.visited = true, nil
 	u.mu.Unlock()
 	for _, g := range visited {
-		g.mu.Lock()
-		g.forget(u)
-		g.wake()
-		g.mu.Unlock()
+		g.change(func(q *queue) { q.end(u) })
 	}
 }

@@ -101,6 +101,14 @@ func Original(ctx context.Context) *Scope {
 	return s
 }
 
+// PoolUserOf returns nil unless a checkout with ctx must pass the pool gate.
+func PoolUserOf(ctx context.Context) *gate.User {
+	if s := From(ctx); s.IsLive() {
+		return s.PoolUser
+	}
+	return nil
+}
+
 // With returns a context in the given scope.
 func With(ctx context.Context, s *Scope) context.Context {
 	return context.WithValue(ctx, key{}, s)

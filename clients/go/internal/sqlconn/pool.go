@@ -18,8 +18,8 @@ const shortWait = 100 * time.Millisecond
 type Pool struct {
 	// Open returns a new connection, and the only session for it.
 	Open  func(context.Context) (*Raw, *session.Session, error)
-	Slots *Slots    // nil if the application has made the database itself
-	Gate  *gate.SQL // may be nil
+	Slots *Slots     // nil if the application has made the database itself
+	Gate  *gate.Gate // may be nil
 }
 
 // Connect implements [driver.Connector].
@@ -91,10 +91,8 @@ func (c *Conn) passesSoon(ctx context.Context) bool {
 
 // pass asks the gate first, which lets a waiter go when its scope ends. That waiter is then late work.
 func (c *Conn) pass(ctx context.Context) (err error) {
-	user := scope.PoolUserOf(ctx)
-	c.pool.Gate.NoteUse(user)
-	if c.ticket == nil && c.pool.Gate.IsInDriver() {
-		if c.ticket, err = c.pool.Gate.Enter(ctx, user); err != nil {
+	if c.ticket == nil {
+		if c.ticket, err = c.pool.Gate.Enter(ctx, scope.PoolUserOf(ctx)); err != nil {
 			return err
 		}
 	}
