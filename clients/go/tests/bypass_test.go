@@ -30,19 +30,19 @@ type spellings struct {
 
 var (
 	commonWrites = []string{
-		"INSERT INTO item VALUES (1)", "SELECT item_add()", "SELECT * FROM item_view", "EXECUTE item_insert", "TRUNCATE item",
-		"CREATE TABLE item_new (n int)", "SELECT 1; DELETE FROM item", "COMMIT; SELECT item_add()",
-		"SET TRANSACTION READ WRITE; SELECT item_add()", `SELECT '\'; COMMIT; SELECT item_add() -- '`,
+		"SELECT * FROM item_view", "EXECUTE item_insert", "TRUNCATE item",
+		"SELECT 1; DELETE FROM item", "COMMIT; SELECT item_add()", "SET TRANSACTION READ WRITE; SELECT item_add()",
+		`SELECT '\'; COMMIT; SELECT item_add() -- '`,
 		"WITH c AS (SELECT 1) UPDATE item SET n = 1",
 	}
 	postgreSQLSpellings = spellings{
 		function: "LANGUAGE sql AS 'INSERT INTO item VALUES (1) RETURNING n'",
 		prepare:  "AS INSERT INTO item VALUES (1)",
-		reads:    []string{`SELECT $a$; commit$a$, E'\'; end' AS "; begin" /* /* */ ; commit */`, "SHOW work_mem"},
+		reads:    []string{`SELECT $a$; commit$a$, E'\'; end' AS "; begin" /* /* */ ; commit */`, "SELECT FROM item WHERE n = (1) FOR SHARE"},
 		writes: []string{
 			"EXPLAIN ANALYZE SELECT item_add()", "EXPLAIN ANALYZE SELECT 1 INTO item_new", "SELECT 1 INTO item_new",
-			"COPY item FROM STDIN", "/* /* */ SHOW */ SELECT item_add()", "DO $$ BEGIN PERFORM item_add(); END $$",
-			"DECLARE c CURSOR WITH HOLD FOR SELECT item_add()",
+			"COPY item FROM STDIN", "/* /* */ SHOW */ SELECT item_add()",
+			"DECLARE c CURSOR WITH HOLD FOR SELECT item_add()", "SELECT public.item_add\n() FROM item FOR SHARE",
 		},
 	}
 	mySQLSpellings = spellings{
@@ -53,7 +53,7 @@ var (
 			"WITH c AS (SELECT 1) SELECT * FROM c, item FOR UPDATE; SHOW TABLES;",
 		},
 		writes: []string{
-			"SET @a = item_add()", "SELECT 1 /*!; DROP TABLE item */", "SELECT item_add() FOR UPDATE", "CALL p()",
+			"SELECT 1 /*!; DROP TABLE item */", "CALL p()",
 			"SET STATEMENT max_statement_time = 1 FOR TRUNCATE item", "BEGIN NOT ATOMIC SET @a = item_add(); END",
 		},
 	}

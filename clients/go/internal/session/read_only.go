@@ -62,7 +62,8 @@ func (st *Statement) isRefusedUnsent(k kind) bool {
 		// Many other statements commit, which would end the guard.
 		return k != read && k != lockingRead && k != setting
 	}
-	return k.controlsTransaction() || (k.writes() && st.session.isDirect && !st.isPreparing)
+	// The server judges a rowWrite, which may be to a temporary table.
+	return k.controlsTransaction() || (k == write && st.session.isDirect && !st.isPreparing)
 }
 
 // mayHideStatement reads a text as a server would whose setting for backslashes is not the default.

@@ -7,6 +7,7 @@ import (
 	"errors"
 	"slices"
 
+	"accede/internal/checks"
 	"accede/internal/scope"
 )
 
@@ -102,7 +103,7 @@ func (st *Statement) join(ctx context.Context, text string) error {
 		s.server = ""
 	}
 	err := s.checkBypass(ctx)
-	if err == nil && s.server != standby {
+	if err == nil && s.server != standby && (s.isMySQL || checks.AreOn() || !onlyLocksRows(text)) {
 		err = st.forbidWrites(ctx, text, errBypass)
 	}
 	if err != nil && s.tx == nil && len(s.running) == 0 {
