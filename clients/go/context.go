@@ -83,3 +83,12 @@ func RollBackOnly(ctx context.Context, reason string) error {
 	s.RollBackOnly(cmp.Or(reason, "RollBackOnly was called"))
 	return nil
 }
+
+// SafeToRepeat declares that the writes of the request of ctx are idempotent. If its handler then fails after
+// a write, the transaction does not roll back, so the caller can repeat the request. Pending work and
+// [RollBackOnly] still count. Outside a request under an XID, it does nothing.
+func SafeToRepeat(ctx context.Context) {
+	if s := scope.From(ctx).Transaction(); s.Is(scope.Request) {
+		s.IsSafeToRepeat.Store(true)
+	}
+}

@@ -40,6 +40,7 @@ func StrictHandler(next http.Handler) http.Handler { return Middleware{Strict: t
 //
 // After a write, a 5xx, 408, 429 or panic rolls the transaction back before the response leaves. With
 // ACCEDE_CHECKS=all, so does any other error status. It becomes 424 unless the coordinator confirms that.
+// [SafeToRepeat] exempts a request.
 //
 // A body over 1 MiB, an event stream and a hijacked connection are released early.
 // Later writes to the database are then refused, and a failure aborts the connection.

@@ -184,7 +184,7 @@ func (h *heldResponse) judge(header http.Header, streaming bool) bool {
 		failure := scope.Failure{How: respondedWith(h.status), IsFault: isFault(h.status)}
 		mustReplace, verdict = concludeFailure(h.scope, failure, streaming)
 	}
-	h.mark(header, verdict != nil)
+	h.mark(header, h.status >= http.StatusBadRequest, verdict != nil)
 	if mustReplace {
 		h.refuse(verdict)
 	}
@@ -196,8 +196,8 @@ func isFault(status int) bool {
 	return status >= http.StatusInternalServerError || status == http.StatusRequestTimeout || status == http.StatusTooManyRequests
 }
 
-func (h *heldResponse) mark(header http.Header, isRollBackOnly bool) {
-	header.Set(scope.WrittenHeader, h.scope.Written())
+func (h *heldResponse) mark(header http.Header, isError, isRollBackOnly bool) {
+	header.Set(scope.WrittenHeader, h.scope.Written(isError))
 	if isRollBackOnly {
 		h.isMarked = true
 		header.Set(RollBackOnlyHeader, "1")
@@ -210,7 +210,7 @@ func (h *heldResponse) refuse(cause error) {
 	text := cause.Error() + "\n"
 	h.setHeaders(h.before)
 	h.Header().Set("Content-Type", "text/plain; charset=utf-8")
-	h.mark(h.Header(), true)
+	h.mark(h.Header(), true, true)
 	h.Header().Set("X-Content-Type-Options", "nosniff")
 	// Complete and flushed, because the handler may go on, or a panic may close the connection.
 	h.Header().Set("Content-Length", strconv.Itoa(len(text)))
@@ -238,7 +238,7 @@ func (h *heldResponse) end(returned bool) {
 				h.refuse(verdict)
 			} else {
 				// There is no success to take back, so the server or a recovery responds as usual.
-				h.mark(h.Header(), true)
+				h.mark(h.Header(), true, verdict != nil || !h.scope.MayBeRepeated())
 			}
 			return
 		}

@@ -19,7 +19,7 @@ const (
 	inFailedTransaction = "25P02"
 	globallyRolledBack  = "40000"
 
-	repeatsCall = "Retry repeats an attempt whose call through a lenient client may take effect twice; call that outside Retry"
+	repeatsCall = "the attempt's call through a lenient client would take effect twice if Retry repeated it; call that outside Retry"
 )
 
 // Retry runs work, and runs it again after an error with SQLSTATE 40001 or 40P01. work must be one
@@ -57,13 +57,13 @@ func Retry(ctx context.Context, work func(context.Context) error) error {
 		case attempt.IsPartial.Load():
 			return fmt.Errorf("%w (not repeated, because the text's earlier statements may have committed; "+
 				"put it in a local transaction)", err)
-		case attempt.HasActed.Load(), attempt.HasCalledLeniently.Load() && checks.RepeatedCall.Trip(repeatsCall) != nil:
-			err = fmt.Errorf("%w (not repeated, because its action or its call to another service would take effect twice; "+
-				"call that outside Retry)", err)
-			if s.HasXID() {
-				s.RollBackOnly(oneLine(err.Error()))
+		case attempt.HasActed.Load():
+			return abandonRetry(s, fmt.Errorf("%w (not repeated, because its action or its call to another service would "+
+				"take effect twice; call that outside Retry)", err))
+		case attempt.HasCalledLeniently.Load():
+			if refusal := checks.RepeatedCall.Trip(repeatsCall); refusal != nil {
+				return abandonRetry(s, fmt.Errorf("%w; %w", err, refusal))
 			}
-			return err
 		}
 		pause := rand.N(limit)
 		if time.Until(end) <= pause || (isLive && s.IsRollBackOnly()) || sleep(ctx, pause) != nil {
@@ -74,6 +74,14 @@ func Retry(ctx context.Context, work func(context.Context) error) error {
 		}
 		previous = err
 	}
+}
+
+// abandonRetry keeps the effects of a failed attempt from committing.
+func abandonRetry(s *scope.Scope, err error) error {
+	if s.HasXID() {
+		s.RollBackOnly(oneLine(err.Error()))
+	}
+	return err
 }
 
 func enclosed(err error) error {

@@ -30,14 +30,21 @@ func concludeFailure(s *scope.Scope, failure scope.Failure, streaming bool) (mus
 	// Pending work comes first, because it can still become a write.
 	pending := s.Pending(streaming)
 	objection := cmp.Or(s.RollBackReason(), pending)
-	if pending == "" && !s.HasWritten() {
+	if pending == "" && (!s.HasWritten() || s.MayBeRepeated()) {
 		return false, incomplete(s, objection)
 	}
 	reason := fmt.Sprintf("%s wrote, and then %s", cmp.Or(s.Name, "a request"), failure.How)
-	if objection != "" {
+	switch {
+	case objection != "":
 		reason += ": " + objection
-	} else if !failure.IsFault && checks.ErrorAfterWrite.Trip(reason+"; check before you write, or roll the local transaction back") == nil {
-		return false, nil
+	case failure.IsFault:
+		reason += "; call SafeToRepeat if its writes are idempotent"
+	default:
+		reason = checks.ErrorAfterWrite.Objection(reason + "; check before you write, roll the local transaction back, " +
+			"or call SafeToRepeat if its writes are idempotent")
+		if reason == "" {
+			return false, nil
+		}
 	}
 	if err := clientOf(s).rollBackAtOnce(XID(s.XID), reason); err != nil {
 		slog.Error("accede: cannot confirm the rollback of a failed request; check ACCEDE_COORDINATOR",

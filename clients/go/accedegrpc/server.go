@@ -68,7 +68,7 @@ func (s Server) Stream(service any, stream grpc.ServerStream, info *grpc.StreamS
 	return cmp.Or(excused, err)
 }
 
-func (s Server) serve(ctx context.Context, method string, handle func(context.Context) error) error {
+func (s Server) serve(ctx context.Context, method string, handle func(context.Context) error) (result error) {
 	if strings.HasPrefix(method, "/grpc.health.") || strings.HasPrefix(method, "/grpc.reflection.") {
 		s.Strict = false
 	}
@@ -78,10 +78,12 @@ func (s Server) serve(ctx context.Context, method string, handle func(context.Co
 	// This stays true if the handler panics, which an outer interceptor may turn into any status.
 	isRollBackOnly := len(incoming.Get(accede.Header)) > 0
 	var joined *scope.Scope
+	hasPanicked := true
 	defer func() {
 		// These only fail if the call is over.
 		if joined.HasXID() {
-			_ = grpc.SetTrailer(ctx, metadata.Pairs(scope.WrittenHeader, joined.Written()))
+			_ = grpc.SetTrailer(ctx, metadata.Pairs(scope.WrittenHeader, joined.Written(hasPanicked || result != nil)))
+			isRollBackOnly = isRollBackOnly && !(hasPanicked && joined.MayBeRepeated())
 		}
 		if isRollBackOnly {
 			_ = grpc.SetTrailer(ctx, metadata.Pairs(accede.RollBackOnlyHeader, "1"))
@@ -100,6 +102,7 @@ func (s Server) serve(ctx context.Context, method string, handle func(context.Co
 		code := status.Code(failure)
 		return scope.Failure{How: "ended with " + code.String(), IsFault: slices.Contains(faults, code)}
 	})
+	hasPanicked = false
 	isRollBackOnly = errors.As(err, new(*accede.IncompleteError))
 	switch {
 	case err == nil || errors.As(err, new(scope.Failure)):

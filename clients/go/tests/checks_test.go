@@ -26,7 +26,9 @@ func refusedOnlyWithChecks(t *testing.T, reason string, mistake func() error) {
 	t.Setenv("ACCEDE_CHECKS", "")
 	check(t, mistake())
 	t.Setenv("ACCEDE_CHECKS", "all")
-	contains(t, fmt.Sprint(mistake()), reason)
+	message := fmt.Sprint(mistake())
+	contains(t, message, reason)
+	contains(t, message, "(ACCEDE_CHECKS=warn allows this)")
 }
 
 func inTransaction(t *testing.T, work func(context.Context) error, opts ...accede.Option) func() error {

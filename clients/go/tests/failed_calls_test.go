@@ -75,6 +75,10 @@ func TestFailureAfterAWriteRollsBackBeneathARetryingTransport(t *testing.T) {
 			}
 			check(t, run(nil, nothing))
 			rolledBack(t, run(nil, write), "POST /take wrote, and then "+how)
+			check(t, run(nil, func(ctx context.Context) error {
+				accede.SafeToRepeat(ctx)
+				return errorOf(pool.Exec(ctx, "INSERT INTO note DEFAULT VALUES"))
+			}))
 			if how != "aborted" {
 				rolledBack(t, run(refusing(t, "RollBack", http.StatusBadGateway), write), "responded with 424")
 			}
@@ -199,4 +203,19 @@ func TestJoinCountsAsAWriteUntilTheRelease(t *testing.T) {
 	}
 	equal(t, written(func() { check(t, conn.Conn().PgConn().Exec(t.Context(), "INSERT INTO note DEFAULT VALUES").Close()) }), "1")
 	equal(t, written(conn.Release), "0")
+}
+
+func TestGRPCCallThatIsSafeToRepeatMayFailAfterAWrite(t *testing.T) {
+	pool := openPool(t, poolConfig(1))
+	client := pb.NewTestServiceClient(dial(t, accedegrpc.Server{}, accedegrpc.Client{Lenient: true}, func(ctx context.Context, _ func()) error {
+		accede.SafeToRepeat(ctx)
+		must(pool.Exec(ctx, "INSERT INTO note DEFAULT VALUES"))
+		return status.Error(codes.Unavailable, "")
+	}))
+	check(t, accede.Transaction(t.Context(), "repeats", func(ctx context.Context) error {
+		var trailer metadata.MD
+		equal(t, status.Code(errorOf(client.EmptyCall(ctx, &pb.Empty{}, grpc.Trailer(&trailer)))), codes.Unavailable)
+		equal(t, fmt.Sprint(trailer.Get("x-accede-written")), "[0]")
+		return nil
+	}))
 }

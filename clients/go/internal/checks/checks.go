@@ -20,11 +20,20 @@ var (
 // AreOn reports whether the checks refuse.
 func AreOn() bool { return os.Getenv("ACCEDE_CHECKS") == "all" }
 
-// Trip returns the mistake as an error if the checks are on. Otherwise it logs the first of its kind.
-func (c *Check) Trip(mistake string) error {
+// Objection returns the reason for refusing the mistake if the checks are on. Otherwise it logs the first of
+// its kind, and returns "".
+func (c *Check) Objection(mistake string) string {
 	if AreOn() {
-		return errors.New(mistake)
+		return mistake + " (ACCEDE_CHECKS=warn allows this)"
 	}
 	c.warning.Do(func() { slog.Warn("accede: ACCEDE_CHECKS=all would refuse this: " + mistake) })
+	return ""
+}
+
+// Trip is like [Check.Objection], but returns an error or nil.
+func (c *Check) Trip(mistake string) error {
+	if reason := c.Objection(mistake); reason != "" {
+		return errors.New(reason)
+	}
 	return nil
 }

@@ -111,8 +111,11 @@ func (c *Call) End() { c.scope.Leave(c) }
 // Pending implements [Work].
 func (c *Call) Pending(_ *Scope, streaming bool) string {
 	reason := c.name + " was still in flight; wait for each call, and read each stream to its end"
-	if (streaming && c.mayStream) || (c.check != nil && c.check.Trip(reason) == nil) {
+	switch {
+	case streaming && c.mayStream:
 		return ""
+	case c.check != nil:
+		return c.check.Objection(reason)
 	}
 	return reason
 }

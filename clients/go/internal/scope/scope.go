@@ -56,6 +56,8 @@ type Scope struct {
 	Shadows atomic.Int32
 	// Whether the handler of a request is running. It outlasts the scope if its response streams.
 	IsServing atomic.Bool
+	// Whether the handler of a request has declared its writes idempotent.
+	IsSafeToRepeat atomic.Bool
 	// Whether an action, a saga or a service that may write has been called in it.
 	HasActed atomic.Bool
 	// Whether no local transaction has committed since one met a conflict.

@@ -20,9 +20,12 @@ func (s *Scope) NoteWrite() (retract func()) {
 // HasWritten reports whether such an effect remains.
 func (s *Scope) HasWritten() bool { return s.writes.Load() > 0 }
 
-// Written returns the value of [WrittenHeader].
-func (s *Scope) Written() string {
-	if s.HasWritten() {
+// MayBeRepeated reports whether the request has declared its writes idempotent, and has not asked for a rollback.
+func (s *Scope) MayBeRepeated() bool { return s.IsSafeToRepeat.Load() && !s.IsRollBackOnly() }
+
+// Written returns the value of [WrittenHeader] for a success or an error.
+func (s *Scope) Written(isError bool) string {
+	if s.HasWritten() && !(isError && s.IsSafeToRepeat.Load()) {
 		return "1"
 	}
 	return "0"
@@ -47,8 +50,8 @@ func (s *Scope) NoteCall(mayWrite bool) (answered func(written []string)) {
 func (s *Scope) checkConflict() string {
 	const mistake = "a local transaction met a serialization failure or a deadlock, and was not repeated; " +
 		"put it inside Retry, or return its error"
-	if s.HasConflict.Load() && checks.IgnoredConflict.Trip(mistake) != nil {
-		return mistake
+	if s.HasConflict.Load() {
+		return checks.IgnoredConflict.Objection(mistake)
 	}
 	return ""
 }

@@ -79,8 +79,13 @@ func (s *Session) checkBypass(ctx context.Context) (err error) {
 			return err
 		}
 	}
-	if s.server == uncaptured || (s.server == writable && checks.Bypass.Trip(errBypass.text) != nil) {
+	switch s.server {
+	case uncaptured:
 		return errBypass
+	case writable:
+		if reason := checks.Bypass.Objection(errBypass.text); reason != "" {
+			return refusal{Refused, reason}
+		}
 	}
 	return nil
 }
@@ -88,7 +93,7 @@ func (s *Session) checkBypass(ctx context.Context) (err error) {
 // checkRawBypass is checkBypass for statements that no guard sees.
 func (s *Session) checkRawBypass(ctx context.Context) error {
 	err := s.checkBypass(ctx)
-	if err == nil && s.isBypassing() && (s.isMySQL || s.server == writable) {
+	if s.isBypassing() && (s.server == writable || (s.isMySQL && err == nil)) {
 		return errBypass
 	}
 	return err

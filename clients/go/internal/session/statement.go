@@ -103,7 +103,9 @@ func (st *Statement) join(ctx context.Context, text string) error {
 		s.server = ""
 	}
 	err := s.checkBypass(ctx)
-	if err == nil && s.server != standby && (s.isMySQL || checks.AreOn() || !onlyLocksRows(text)) {
+	if err != nil && s.server == writable && slices.ContainsFunc(st.parts, kind.writes) {
+		err = errBypass // without the checks, it would be refused too
+	} else if err == nil && s.server != standby && (s.isMySQL || checks.AreOn() || !onlyLocksRows(text)) {
 		err = st.forbidWrites(ctx, text, errBypass)
 	}
 	if err != nil && s.tx == nil && len(s.running) == 0 {

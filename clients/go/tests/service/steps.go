@@ -159,6 +159,9 @@ func (r *run) step(ctx context.Context, name string, args []any) error {
 		return accede.AfterRollback(ctx, hook)
 	case "roll_back_only":
 		return accede.RollBackOnly(ctx, "asked")
+	case "safe_to_repeat":
+		accede.SafeToRepeat(ctx)
+		return nil
 	case "respond":
 		r.status = int(args[0].(float64))
 		return nil
