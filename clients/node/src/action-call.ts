@@ -2,7 +2,7 @@
 
 import { type Definition, encode, type Invocation } from "./action.js";
 import { type Calls, newRequestId } from "./calls.js";
-import { mustRefuse } from "./checks.js";
+import { checkedRefusal } from "./checks.js";
 import { currentWork, inheritedScope } from "./context.js";
 import { ActionError, messageOf, warn } from "./errors.js";
 import { toBase64 } from "./json.js";
@@ -92,7 +92,8 @@ export function checkNotEnclosed(scope: Scope | undefined, what: string): void {
   const problem =
     `${what} is called while a local transaction is open that began before the global one, and ` +
     "could fail after that has committed; begin the local transaction inside the global one";
-  if (mustRefuse("older local transaction", problem)) throw new ActionError(problem);
+  const refusal = checkedRefusal("older local transaction", problem);
+  if (refusal) throw new ActionError(refusal);
 }
 
 async function add(

@@ -1,9 +1,9 @@
 // A hooked connection to PostgreSQL itself, where a write under an XID would be permanent. The
 // server is made to refuse it, because no reader of SQL can see into a function or a view.
 
-import { mustRefuse } from "./checks.js";
+import { checkedRefusal, checksAreOn } from "./checks.js";
 import { messageOf } from "./errors.js";
-import { mentionsWrite } from "./sql-text.js";
+import { isEvidentWrite, mentionsWrite, type PostgresKind } from "./sql-text.js";
 
 export const BYPASS: string =
   "this connection goes to the database itself, so its work would not be part of the global " +
@@ -54,12 +54,22 @@ export function needsGuard({ peer, hasLedToPrimary = false }: Route, text: unkno
   return peer === "standby" ? hasLedToPrimary || mentionsWrite(text) : peer !== "proxy";
 }
 
-/** Throws if the statement must not run at all. */
-export async function chooseGuard(ask: Ask, { peer }: Route, canEscape: boolean): Promise<Guard> {
-  if (canEscape || (peer === "primary" && mustRefuse("bypass", BYPASS))) {
+/** Throws if the statement must not run at all. Resolves to `undefined` if it runs unguarded. */
+export async function chooseGuard(
+  ask: Ask,
+  { peer }: Route,
+  text: unknown,
+  kind: PostgresKind | undefined,
+): Promise<Guard | undefined> {
+  const refusal = kind === "escape" ? BYPASS : peer === "primary" && checkedRefusal("bypass", BYPASS);
+  if (refusal) {
+    // The switch is not to blame for a write, which the guard would refuse anyway.
+    const message = `accede: ${isEvidentWrite(text) ? BYPASS : refusal}`;
     // Like an error of the server, so that each library reports it as one.
-    throw Object.assign(new Error(`accede: ${BYPASS}`), { code: UNSUPPORTED, severity: "ERROR" });
+    throw Object.assign(new Error(message), { code: UNSUPPORTED, severity: "ERROR" });
   }
+  // A read-only transaction cannot lock rows.
+  if (kind === "locking read" && !checksAreOn()) return undefined;
   return (await ask(IS_IN_TRANSACTION)) === "false" ? TRANSACTION : SAVEPOINT;
 }
 

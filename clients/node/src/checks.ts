@@ -19,9 +19,17 @@ export function checksAreOn(): boolean {
   return process.env.ACCEDE_CHECKS === "all";
 }
 
-/** Reports that a check has tripped. Without the switch, it only warns, once for each check. */
-export function mustRefuse(check: Check, problem: string): boolean {
-  if (checksAreOn()) return true;
+/** Ends the message of a refusal that only the switch has caused. */
+export function blameChecks(problem: string): string {
+  return `${problem} (ACCEDE_CHECKS=warn allows this)`;
+}
+
+/**
+ * Reports that a check has tripped, and returns the message of its refusal. Without the switch, it
+ * only warns, once for each check.
+ */
+export function checkedRefusal(check: Check, problem: string): string | undefined {
+  if (checksAreOn()) return blameChecks(problem);
   warnOnce(check, `${problem}. ACCEDE_CHECKS=all prevents this`);
-  return false;
+  return undefined;
 }

@@ -90,7 +90,8 @@ export class HeldResponse {
     const isUnfinished = this.#phase === "holding" || this.#phase === "streaming";
     if (isUnfinished && this.#head && endingOf(this.#head.statusCode) === "success") {
       const problem = `the application failed: ${messageOf(error)}`;
-      this.#scope.work.reportFailure(problem);
+      // The caller of a stream sees it break, and may repeat the request.
+      if (!this.#isReleased || !this.#scope.isSafeToRepeat) this.#scope.work.reportFailure(problem);
       this.#scope.work.close();
       this.#conclude({ reason: this.#scope.rollbackReason ?? problem, replacesResponse: true });
     }

@@ -54,7 +54,7 @@ export {
   type SagaStep,
   type StepOptions,
 } from "./saga.js";
-export { rollBackOnly } from "./scope.js";
+export { rollBackOnly, safeToRepeat } from "./scope.js";
 export { instrumentSequelize } from "./sequelize.js";
 export type { CoordinatorOptions } from "./settings.js";
 export { type TransactionOptions, withXid } from "./transaction.js";

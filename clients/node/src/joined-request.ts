@@ -1,5 +1,5 @@
 import { defaultCalls, Outcome } from "./calls.js";
-import { mustRefuse } from "./checks.js";
+import { checkedRefusal } from "./checks.js";
 import { messageOf, warn } from "./errors.js";
 import { JOINED_HEADER, WRITTEN_HEADER } from "./headers.js";
 import type { Scope } from "./scope.js";
@@ -26,6 +26,7 @@ export interface Objection {
  */
 export class JoinedRequest {
   #isAborted = false;
+  #hasFailed = false;
   #rollback: Promise<boolean> | undefined;
 
   constructor(
@@ -37,7 +38,8 @@ export class JoinedRequest {
   /** What every response tells the caller. */
   get headers(): Record<string, string> {
     const { xid, hasWritten } = this.scope;
-    return { [JOINED_HEADER]: xid, [WRITTEN_HEADER]: hasWritten ? "1" : "0" };
+    const counts = this.#hasFailed ? this.#mustNotBeRepeated : hasWritten;
+    return { [JOINED_HEADER]: xid, [WRITTEN_HEADER]: counts ? "1" : "0" };
   }
 
   /** Waits for the work and finishes the scope. What feeds a stream cannot end before it does. */
@@ -50,28 +52,39 @@ export class JoinedRequest {
     // A handler goes on when its caller leaves, and may have written since.
     if (this.#isAborted) await this.abort();
 
-    let replacesResponse = ending === "success";
-    if (ending === "success") scope.checkConflict();
-    else if (scope.hasWritten || pending !== undefined) {
-      const problem = `${this.name} wrote, and then responded with ${String(status)}`;
-      const advice = `${problem}; a caller may allow that status, so check before you write`;
+    this.#hasFailed = ending !== "success";
+    let replacesResponse = !this.#hasFailed;
+    if (!this.#hasFailed) scope.checkConflict();
+    else if (this.#mustNotBeRepeated || pending !== undefined) {
+      const problem = `${this.name} wrote, and then responded with ${String(status)}${this.#hint}`;
+      const advice = `${problem}. A caller may allow that status, so check before you write`;
       const isDoomed = ending === "failure" || scope.rollbackReason !== undefined;
-      if (isDoomed || mustRefuse("error after a write", advice))
-        replacesResponse = !(await this.#rollBack(problem));
+      const refusal = isDoomed ? problem : checkedRefusal("error after a write", advice);
+      if (refusal) replacesResponse = !(await this.#rollBack(refusal));
     }
     const reason = scope.rollbackReason;
     return reason === undefined ? undefined : { reason, replacesResponse };
   }
 
-  /** For a request whose caller gets no complete response. Returns a promise if it has written. */
+  /** For a request whose caller gets no complete response. Returns a promise if it rolls back. */
   abort(): Promise<unknown> | undefined {
     this.#isAborted = true;
-    if (!this.scope.hasWritten) return undefined;
-    return this.#rollBack(`${this.name} wrote, and was then aborted`);
+    if (!this.#mustNotBeRepeated) return undefined;
+    return this.#rollBack(`${this.name} wrote, and was then aborted${this.#hint}`);
   }
 
   refusalOf({ reason }: Objection): string {
     return `transaction ${this.scope.xid} must roll back: ${reason}`;
+  }
+
+  get #mustNotBeRepeated(): boolean {
+    const { hasWritten, isSafeToRepeat, rollbackReason } = this.scope;
+    return hasWritten && (!isSafeToRepeat || rollbackReason !== undefined);
+  }
+
+  get #hint(): string {
+    const isMarked = this.scope.rollbackReason !== undefined;
+    return isMarked ? "" : "; if its writes are idempotent, call safeToRepeat";
   }
 
   /** Resolves to whether the coordinator has confirmed it. */

@@ -1,7 +1,7 @@
 // Whether a `transaction` or a saga joins the transaction that its task has outlived.
 
 import { defaultCalls, Outcome } from "./calls.js";
-import { mustRefuse } from "./checks.js";
+import { checkedRefusal } from "./checks.js";
 import { currentScope } from "./context.js";
 import { RolledBackError, warnOnce } from "./errors.js";
 import { outcomeCheck } from "./late-work.js";
@@ -22,9 +22,10 @@ export async function scopeToJoin(what: string, signal?: AbortSignal): Promise<S
   const problem =
     `${what} starts in ${xid} after its withXid has returned, and may be undone with that; ` +
     "await the task inside withXid, or start it inside local";
-  if (!mustRefuse("leak from withXid", problem)) return scope;
+  const refusal = checkedRefusal("leak from withXid", problem);
+  if (!refusal) return scope;
   // A new transaction would survive the rollback of the one whose caller may await this task.
-  const state = await defaultCalls().tryRollBack(xid, problem);
+  const state = await defaultCalls().tryRollBack(xid, refusal);
   if (state?.outcome === Outcome.COMMITTED) return undefined;
-  throw new RolledBackError(xid, "REQUESTED", problem);
+  throw new RolledBackError(xid, "REQUESTED", refusal);
 }

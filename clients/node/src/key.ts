@@ -1,7 +1,7 @@
 import { createHash } from "node:crypto";
 
 import type { Calls } from "./calls.js";
-import { mustRefuse } from "./checks.js";
+import { checkedRefusal } from "./checks.js";
 import { AccedeError, BeginError, InProgressError, KeyReusedError, messageOf } from "./errors.js";
 import { fromBase64, hasLoneSurrogate, toJson, toSortedJson } from "./json.js";
 import { type KeyDatabase, type Query, queryOf } from "./key-database.js";
@@ -86,7 +86,8 @@ export class Key {
     const problem =
       `the key of transaction "${name}" has no request, so a different request with the same key ` +
       "would get the first one's result; pass the option request, or null if the key says it all";
-    if (mustRefuse("key without request", problem)) throw new TypeError(problem);
+    const refusal = checkedRefusal("key without request", problem);
+    if (refusal) throw new TypeError(refusal);
   }
 
   /** Claims the key for a new transaction, or rolls that back and resolves to the first result. */

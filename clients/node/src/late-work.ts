@@ -1,6 +1,7 @@
 // Tasks that outlive their request, their `transaction` or their `withXid`.
 
 import { type Calls, defaultCalls, Outcome, UNDO_WAIT_MS } from "./calls.js";
+import { blameChecks } from "./checks.js";
 import { currentScope } from "./context.js";
 import { messageOf, warn, warnOnce } from "./errors.js";
 import { poller } from "./poller.js";
@@ -62,7 +63,8 @@ export class LateWork {
     const isUndecided = this.#outcome === Outcome.ACTIVE || this.#outcome === "unknown";
     let reason = this.#refusalReason;
     if (!isLate) reason = "its response is already streaming; do that first, or in afterCommit";
-    else if (origin === "withXid" && isUndecided) reason = "its withXid has ended; await it there";
+    else if (origin === "withXid" && isUndecided)
+      reason = blameChecks("its withXid has ended; await it there");
     const text =
       `a task that outlived transaction ${xid} tried to ${attempt}, ` +
       `which was refused because ${reason}`;

@@ -1,6 +1,6 @@
 import { finished } from "node:stream";
 
-import { mustRefuse } from "./checks.js";
+import { checkedRefusal } from "./checks.js";
 import { AccedeError, messageOf } from "./errors.js";
 import {
   type HeaderReader,
@@ -62,7 +62,8 @@ export class OutgoingCall {
       scope.requestRollback(`${reason}, and must roll back`);
     else if (isChecked && written.includes("1")) {
       const problem = `${reason}, which is allowed, after a write; make it check before it writes`;
-      if (mustRefuse("allowed error after a write", problem)) scope.requestRollback(problem);
+      const refusal = checkedRefusal("allowed error after a write", problem);
+      if (refusal) scope.requestRollback(refusal);
     }
     this.#end();
   }
@@ -74,9 +75,10 @@ export class OutgoingCall {
       `the response to ${this.name} does not confirm transaction ${this.#scope.xid} in ` +
       `${JOINED_HEADER}, so a rollback might not undo the call; add the middleware to that ` +
       "service, let gateways pass the x-accede headers, or make the call inside local";
-    if (!mustRefuse("unconfirmed call", problem)) return;
-    this.#scope.requestRollback(problem);
-    throw new AccedeError(problem);
+    const refusal = checkedRefusal("unconfirmed call", problem);
+    if (!refusal) return;
+    this.#scope.requestRollback(refusal);
+    throw new AccedeError(refusal);
   }
 
   /** The callee may or may not have done its work. */

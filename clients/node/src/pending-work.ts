@@ -1,7 +1,7 @@
 import { AsyncLocalStorage } from "node:async_hooks";
 import { setImmediate as nextTurn } from "node:timers/promises";
 
-import { mustRefuse } from "./checks.js";
+import { checkedRefusal } from "./checks.js";
 import { currentWork } from "./context.js";
 import { messageOf } from "./errors.js";
 
@@ -212,7 +212,9 @@ export class PendingWork {
       const problem =
         `${what} was still running after the response, so only a part of it might commit; ` +
         "await it, and respond afterwards";
-      if (!role || mustRefuse("inner transaction awaits the response", problem)) return problem;
+      if (!role) return problem;
+      const refusal = checkedRefusal("inner transaction awaits the response", problem);
+      if (refusal) return refusal;
     }
     return undefined;
   }
@@ -223,7 +225,8 @@ export class PendingWork {
       const problem =
         `the response to ${body.call} was still streaming, so the called service could yet fail; ` +
         "read the body to its end inside the transaction";
-      if (mustRefuse("unread stream", problem)) return problem;
+      const refusal = checkedRefusal("unread stream", problem);
+      if (refusal) return refusal;
     }
     return undefined;
   }

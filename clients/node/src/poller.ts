@@ -41,7 +41,7 @@ class Poller {
 
   /**
    * Waits also until a commit's rows are visible. Rejects if the coordinator does not know the XID,
-   * or long after the deadline. With `silenceMs`, also after any refusal or so long without an answer.
+   * or long after the deadline. With `silenceMs`, also after any refusal or so long a silence.
    */
   decision(
     xid: string,

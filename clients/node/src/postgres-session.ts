@@ -3,6 +3,7 @@ import {
   askPeer,
   chooseGuard,
   explainRefusal,
+  type Guard,
   needsGuard,
   type Route,
   STATE,
@@ -95,12 +96,12 @@ export class PostgresSession extends Session {
     if (lacksReads && canAsk)
       route.readsCanWait = route.peer === "proxy" && (await this.run(READS)) === "wait";
     if (route.readsCanWait) await this.tellReads(reads);
-    if (!scope || kind === "control" || !needsGuard(route, text)) await delivery.send();
-    else await this.#guard(statement, delivery, kind === "escape");
+    const isSuspect = scope && kind !== "control" && needsGuard(route, text);
+    const guard = isSuspect && (await chooseGuard(this.run, route, text, kind));
+    await (guard ? this.#guard(statement, delivery, guard) : delivery.send());
   }
 
-  async #guard(statement: Statement, delivery: Delivery, canEscape: boolean): Promise<void> {
-    const guard = await chooseGuard(this.run, this.#route, canEscape);
+  async #guard(statement: Statement, delivery: Delivery, guard: Guard): Promise<void> {
     this.#isInOwnTransaction = guard.isTransaction;
     let error: unknown;
     try {

@@ -1,7 +1,7 @@
 import { AsyncLocalStorage } from "node:async_hooks";
 import { setTimeout as sleep } from "node:timers/promises";
 
-import { checksAreOn, mustRefuse } from "./checks.js";
+import { blameChecks, checkedRefusal, checksAreOn } from "./checks.js";
 import { type Attempt, awaitIn, currentAttempt, currentScope } from "./context.js";
 import { warn } from "./errors.js";
 import { tracked } from "./pending-work.js";
@@ -81,7 +81,7 @@ export async function retry<T>(work: () => T): Promise<Awaited<T>> {
       }
       const unrepeatable = attempt && unrepeatableOf(attempt);
       if (unrepeatable) {
-        refuseRepeat(attempt.scope, unrepeatable);
+        refuseRepeat(attempt, unrepeatable);
         throw error;
       }
       if (hasLeftScope) return await retry(work);
@@ -100,7 +100,7 @@ export function forbidRetry(what: string): void {
   for (let attempt = currentAttempt(); attempt; attempt = attempt.outer) {
     attempt.unrepeatable = what;
     // `Promise.all` leaves the other tasks of a failed attempt running.
-    if (attempt.isRepeated) refuseRepeat(attempt.scope, what);
+    if (attempt.isRepeated) refuseRepeat(attempt, what);
   }
 }
 
@@ -112,18 +112,19 @@ export function forbidEnclosingRetries(what: string): void {
 
 /** Precedes a call that may write, through a client that is not strict. */
 export function noteLenientCall(what: string): void {
-  if (checksAreOn()) forbidRetry(what);
   for (let attempt = currentAttempt(); attempt; attempt = attempt.outer) attempt.lenientCall = what;
+  if (checksAreOn()) forbidRetry(what);
 }
 
 function unrepeatableOf({ unrepeatable, lenientCall }: Attempt): string | undefined {
   if (unrepeatable !== undefined || lenientCall === undefined) return unrepeatable;
   const problem = `retry repeats ${lenientCall}, which may then write twice; move that out of retry`;
-  return mustRefuse("repeated lenient call", problem) ? lenientCall : undefined;
+  return checkedRefusal("repeated lenient call", problem) ? lenientCall : undefined;
 }
 
-function refuseRepeat(scope: Scope, what: string): void {
-  const reason = `retry cannot repeat ${what}; move that out of retry`;
+function refuseRepeat({ scope, lenientCall }: Attempt, what: string): void {
+  const problem = `retry cannot repeat ${what}; move that out of retry`;
+  const reason = what === lenientCall ? blameChecks(problem) : problem;
   scope.requestRollback(reason);
   warn(`transaction ${scope.xid} rolls back after a conflict, because ${reason}`);
 }

@@ -1,5 +1,5 @@
 import type { Calls, State } from "./calls.js";
-import { mustRefuse } from "./checks.js";
+import { checkedRefusal } from "./checks.js";
 import { inheritedScope } from "./context.js";
 import { messageOf, warn } from "./errors.js";
 import { LateWork } from "./late-work.js";
@@ -34,6 +34,8 @@ export class Scope {
   isUndone = false;
   /** Whether a handler has yet to end its response. A stream's scope finishes before that. */
   isResponding = false;
+  /** Whether its request's handler has called {@link safeToRepeat}. */
+  isSafeToRepeat = false;
   /** An action, a saga or a call that it has made, which must not commit twice. */
   remoteWork: string | undefined;
   onRollbackOnly: (() => void) | undefined;
@@ -103,7 +105,8 @@ export class Scope {
     const problem =
       `a local transaction met a conflict (${this.conflict}) and was not repeated, so its work ` +
       "is missing; put it inside retry, or let the error through";
-    if (mustRefuse("caught conflict", problem)) this.markRollbackOnly(problem);
+    const refusal = checkedRefusal("caught conflict", problem);
+    if (refusal) this.markRollbackOnly(refusal);
   }
 
   markRollbackOnly(reason: string): void {
@@ -143,4 +146,13 @@ export function rollBackOnly(reason = "rollBackOnly was called"): void {
     throw new Error("rollBackOnly needs a global transaction, and this task is not in one");
   }
   scope.requestRollback(reason);
+}
+
+/**
+ * Declares that the running request's writes are idempotent. If it then fails or is aborted, the
+ * transaction goes on, and the caller may repeat it. Does nothing outside a request with an XID.
+ */
+export function safeToRepeat(): void {
+  const scope = inheritedScope();
+  if (scope?.origin === "request") scope.isSafeToRepeat = true;
 }

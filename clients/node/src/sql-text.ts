@@ -13,8 +13,22 @@ const CONTROLS: [Kind, RegExp][] = [
 ];
 const WRITE = /^(insert|replace|update|delete|call|load)\b/i;
 const WRITING_WORD = /\b(insert|update|delete|merge|truncate)\b/i;
+const EVIDENT_WRITE = /^\s*(insert|update|delete|merge|truncate|create|alter|drop)\b/i;
 const QUOTED = /'[^'\\]*(?:\\.[^'\\]*)*'|"[^"\\]*(?:\\.[^"\\]*)*"|`[^`]*`/;
 const INERT = new RegExp(`${QUOTED.source}|${GAP}`, "gs");
+
+const MYSQL_SET = String.raw`set(?!\s+(statement|password|default)\b)`;
+const MYSQL_BEGIN = String.raw`begin(?!\s+not)|start\s+transaction`;
+const MYSQL_CONTROL = new RegExp(
+  String.raw`^\s*(${MYSQL_BEGIN}|commit|rollback|savepoint|release|use|show|${MYSQL_SET})\b`,
+  "i",
+);
+const MYSQL_QUERY = new RegExp(
+  String.raw`^[\s(]*(select|with|table|values|show|describe|desc|explain|${MYSQL_SET})\b`,
+  "i",
+);
+/** The first can commit, and the second would count the rows of a guard's own statements. */
+const MYSQL_UNGUARDABLE = /\bautocommit`?\s*:?=|\bfound_rows\s*\(/i;
 
 /** The start of a comment, a quoted text, a word or any other character. */
 const POSTGRES_TOKEN =
@@ -25,7 +39,17 @@ const POSTGRES_SETTING = /^(set|reset|show) /;
 /** These lift read-only mode, run their query at the commit, or create a table despite the mode. */
 const POSTGRES_LOOPHOLE =
   /^((re)?set .*transaction|declare .* with hold |explain .*analy[sz]e .*\b(create|into|execute) )/s;
+const POSTGRES_LOCK = / for (update|no key update|share|key share) /;
+/** A word or a quoted name before a parenthesis, with the dot that qualifies it. */
+const POSTGRES_CALL = /(?:\. )?[\w?\P{ASCII}]+(?= \()/gu;
+/** The keywords, types and built-in functions that cannot write. */
+const HARMLESS_CALLS = new Set(
+  `select from join on using where and or not in exists any all some array row values as by when
+  then else case between like ilike is distinct limit offset lateral cast coalesce nullif greatest
+  least now lower upper length abs trim char varchar numeric decimal timestamp`.split(/\s+/),
+);
 
+export type PostgresKind = "control" | "escape" | "locking read" | "other";
 export type Kind = "begin" | "commit" | "rollback" | "rollback to" | "write" | "other";
 
 /**
@@ -56,15 +80,36 @@ export function commitsMidway(text: string, isOpen: boolean, autocommits: boolea
   return false;
 }
 
-/** A `control` cannot write, and an `escape` could do so even if it began in read-only mode. */
-export function postgresKindOf(text: unknown): "control" | "escape" | "other" {
+/** A `control` cannot write, a read could do so in a function, and no guard can stop the others. */
+export function mysqlKindOf(text: string): "control" | "read" | "locking read" | "other" {
+  const plain = text.replace(INERT, " ");
+  const statements = plain.split(";").filter((sql) => sql.trim());
+  // SET and SHOW can call functions.
+  if (statements.every((sql) => MYSQL_CONTROL.test(sql) && !sql.includes("("))) return "control";
+  if (MYSQL_UNGUARDABLE.test(text) || !statements.every((sql) => MYSQL_QUERY.test(sql)))
+    return "other";
+  return /\bfor\s+update\b/i.test(plain) ? "locking read" : "read";
+}
+
+/**
+ * A `control` cannot write, and an `escape` could do so even if it began in read-only mode. A
+ * `locking read` is a single SELECT that names no function of the application.
+ */
+export function postgresKindOf(text: unknown): PostgresKind {
   if (typeof text !== "string") return "other";
   const statements = postgresStatementsOf(text.toLowerCase());
   if (statements.every((sql) => POSTGRES_BOUNDARY.test(sql) || POSTGRES_SETTING.test(sql)))
     return "control";
   const escapes = (sql: string): boolean =>
     POSTGRES_BOUNDARY.test(sql) || POSTGRES_LOOPHOLE.test(sql);
-  return statements.some(escapes) ? "escape" : "other";
+  if (statements.some(escapes)) return "escape";
+  return statements.length === 1 && statements.every(isLockingRead) ? "locking read" : "other";
+}
+
+function isLockingRead(statement: string): boolean {
+  const sql = statement.replace(/"[^"]*"/g, "?");
+  if (!sql.startsWith("select ") || !POSTGRES_LOCK.test(sql) || sql.includes(" into ")) return false;
+  return (sql.match(POSTGRES_CALL) ?? []).every((name) => HARMLESS_CALLS.has(name));
 }
 
 /** Whether a text for PostgreSQL is a single SELECT, which could write only in a function. */
@@ -76,6 +121,10 @@ export function isOneSelect(text: string): boolean {
 /** Also true for such a word in a comment or a literal. */
 export function mentionsWrite(text: unknown): boolean {
   return typeof text === "string" && WRITING_WORD.test(text);
+}
+
+export function isEvidentWrite(text: unknown): boolean {
+  return typeof text === "string" && EVIDENT_WRITE.test(text);
 }
 
 /** Without comments and literals, and with one space after each token. */

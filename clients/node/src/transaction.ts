@@ -11,7 +11,7 @@ import {
   rolledBackError,
   UNDO_WAIT_MS,
 } from "./calls.js";
-import { checksAreOn } from "./checks.js";
+import { blameChecks, checksAreOn } from "./checks.js";
 import { awaitIn, type Context, currentContext, currentScope, currentWork } from "./context.js";
 import { messageOf, OutcomeUnknownError, RolledBackError, warn } from "./errors.js";
 import { scopeToJoin } from "./joining.js";
@@ -202,7 +202,7 @@ export async function withXid<T>(xid: string, work: () => T): Promise<Awaited<T>
     // Closing would break `withXid(xid, next)`, which returns before the handler has run.
     scope.leftOpenFor = checksAreOn() ? undefined : remaining;
     const pending = scope.leftOpenFor ? undefined : await scope.work.closeAndCheck();
-    if (pending !== undefined) scope.markRollbackOnly(pending);
+    if (pending !== undefined) scope.markRollbackOnly(blameChecks(pending));
     scope.end();
     const rollBack = (): unknown => defaultCalls().tryRollBack(checked, scope.rollbackReason);
     // Tasks that `work` has started keep the XID, and may set the mark later.

@@ -40,7 +40,9 @@ async function checkSwitch(t, problem, slips) {
   assert.equal(warnings.length, 1);
   assert.match(warnings[0], /ACCEDE_CHECKS=all/);
   turnChecksOn(t);
-  for (const slip of slips) await assert.rejects(slip, problem);
+  const isExplained = (error) =>
+    problem.test(error) && String(error).includes("(ACCEDE_CHECKS=warn allows this)");
+  for (const slip of slips) await assert.rejects(slip, isExplained);
 }
 
 test("a strict call that may write must be confirmed", async (t) => {
@@ -94,7 +96,7 @@ test("retry must not repeat a lenient call that may write", async (t) => {
   await checkSwitch(t, /repeats? POST/, [instrumentFetch(), newAxios({ strict: false })].map(slip));
 });
 
-test("a task that outlives withXid must not join its transaction", async (t) => {
+test("with an unknown XID, a task joins only after a synchronous withXid", async (t) => {
   const leak = async (wrap = (tasks) => tasks) => {
     const returned = gate();
     const [xid] = await withXid(XID, () => wrap([returned.then(() => order((xid) => xid))]));

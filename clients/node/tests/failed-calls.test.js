@@ -170,3 +170,31 @@ test("a caller may leave a stream that has written, but not a request without a 
     await eventually(async () => assert.equal(await outcome(xid), "rolled-back"));
   });
 });
+
+test("a request that is safe to repeat may fail or break off after a write", async (t) => {
+  turnChecksOn(t);
+  const seen = gate();
+  const url = await serveJoined(t, async ({ url }, response) => {
+    if (url !== "/unsafe") accede.safeToRepeat();
+    await write();
+    if (url === "/stream") {
+      response.setHeader("content-type", "text/event-stream").write("data: 1\n\n");
+      await seen;
+    }
+    if (url === "/stream" || url === "/abort") response.destroy();
+    else response.writeHead(Number(url.slice(1)) || 503).end();
+  });
+  accede.safeToRepeat();
+  await transaction("test", async () => {
+    for (const [status, written] of Object.entries({ 200: "1", 404: "0", 429: "0" })) {
+      const { headers } = await heedlessFetch(`${url}/${status}`);
+      assert.equal(headers.get("x-accede-written"), written);
+    }
+    await assert.rejects(heedlessFetch(`${url}/abort`));
+    const stream = await heedlessFetch(`${url}/stream`);
+    seen.open();
+    await assert.rejects(stream.text());
+  });
+  const unsafe = transaction("test", () => heedlessFetch(`${url}/unsafe`));
+  await assert.rejects(unsafe, /responded with 503; .* call safeToRepeat/);
+});

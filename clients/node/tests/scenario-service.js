@@ -82,6 +82,7 @@ function interpreter(request, notes, unfinished) {
       notes.push(Object.keys(accede.Outcome).find((name) => accede.Outcome[name] === outcome));
     },
     roll_back_only: () => accede.rollBackOnly("asked"),
+    safe_to_repeat: accede.safeToRepeat,
     fail: () => Promise.reject(new Error("the application failed")),
     transaction: (steps) => accede.transaction("scenario", () => run(steps), { timeoutMs: 30_000 }),
     sql: (text) => db.transaction((tx) => tx.raw(text)),
