@@ -5,6 +5,7 @@ import { EventEmitter } from "node:events";
 import { acquireHooked, type Gate, gateOf, noteReturn } from "./acquire.js";
 import { once, wrap } from "./hook.js";
 import { noteBeginning } from "./local-transaction.js";
+import type { Check } from "./mysql-bypass.js";
 import { type Command, MysqlSession, PLAIN_ROWS } from "./mysql-session.js";
 
 type Failure = Error & { readonly fatal?: boolean };
@@ -126,8 +127,8 @@ function submit(
       if (error.fatal) session.reportClose(false);
       reject(error);
     };
-    const send: Command["send"] = (report) => {
-      call().then(
+    const send: Command["send"] = (report, check) => {
+      (check ? checked(call(), check) : call()).then(
         (result) => {
           // The driver's flag may be left over from an error.
           const status = description.isReset ? undefined : info.status;
@@ -143,6 +144,11 @@ function submit(
     };
     session.submit({ ...description, send, fail });
   });
+}
+
+async function checked(result: Promise<unknown>, check: Check): Promise<unknown> {
+  await result.then(() => check(), check);
+  return result;
 }
 
 function textOf(query: unknown): string {

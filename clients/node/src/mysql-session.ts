@@ -1,5 +1,5 @@
-import { BYPASS } from "./bypass.js";
 import { runIn } from "./context.js";
+import { type Check, MysqlGuard } from "./mysql-bypass.js";
 import { notePartialBatch } from "./retry.js";
 import type { Scope } from "./scope.js";
 import { type Delivery, Session, type Statement } from "./session.js";
@@ -40,7 +40,7 @@ export interface Command {
   /** Whether it runs `text` several times. */
   readonly isBatch?: boolean;
   /** Calls `report` before the application gets the result. Later calls of it are ignored. */
-  send(report: (answer: Answer) => void): void;
+  send(report: (answer: Answer) => void, check?: Check): void;
   /** Gives the application an error for a command that was not sent. */
   fail(error: unknown): void;
 }
@@ -58,7 +58,8 @@ export class MysqlSession extends Session {
   #autocommits = true;
   /** The scopes that have changed rows in the open local transaction. Other work is `undefined`. */
   readonly #writers = new Set<Scope | undefined>();
-  #bypassesProxy = false;
+  /** Set once the connection is known to bypass the proxy. */
+  #guard: MysqlGuard | undefined;
   #isLost = false;
   /** Started after the conflict. Earlier ones share its error, because theirs may arrive first. */
   readonly #startedLate = new WeakSet<Statement>();
@@ -85,16 +86,24 @@ export class MysqlSession extends Session {
         ? runIn(undefined, () => this.start(isReset ? "ROLLBACK" : undefined, false))
         : this.start(text, isCursor && kind === "other");
     if (this.#isLost) this.#startedLate.add(statement);
-    const send = (): Promise<void> =>
-      new Promise((proceed) => {
+    const send = async (): Promise<void> => {
+      const guard = statement.scope && !command.isPrepare ? this.#guard : undefined;
+      const check = guard && text !== undefined ? await guard.start(text, isCursor) : undefined;
+      const { error } = await new Promise<Answer>((proceed) => {
         let isReported = false;
-        command.send((answer) => {
+        const report = (given: Answer): void => {
+          // The flags of a guarded statement may be those of the guard's own transaction.
+          const answer = check ? { error: given.error } : given;
           if (!isReported) this.#notePartialCommit(command, statement, answer);
           if (!isReported) this.#end(statement, kind, answer);
           isReported = true;
-          proceed();
-        });
+          proceed(answer);
+        };
+        command.send(report, isCursor ? undefined : check);
       });
+      // For a cursor, whose write the server refuses by itself, and a command that never ran.
+      await check?.(error).catch(() => undefined);
+    };
     const fail = (error: unknown): void => {
       statement.end(error);
       if (kind === "commit") this.setStatus(false);
@@ -145,7 +154,7 @@ export class MysqlSession extends Session {
   }
 
   async #admit(statement: Statement): Promise<void> {
-    const { text, setting, scope } = statement;
+    const { text, setting } = statement;
     if (typeof text !== "string") return;
     const kind = kindOf(text);
     if (this.#isLost && kind === "commit") {
@@ -158,13 +167,11 @@ export class MysqlSession extends Session {
     // A handler has no XID to lose, so `--require-transaction` must not refuse its writes.
     this.#isHandler ||= setting === "" && this.#writers.size === 0 && text.startsWith(RECORD);
     try {
-      if (!this.#bypassesProxy)
-        await this.tell(this.#isHandler && setting === "" ? "local" : setting);
+      if (!this.#guard) await this.tell(this.#isHandler && setting === "" ? "local" : setting);
     } catch (error) {
       if (!isRejection(error)) throw error;
-      this.#bypassesProxy = true;
+      this.#guard = new MysqlGuard(this.run, refusal.bind(undefined, UNSUPPORTED));
     }
-    if (this.#bypassesProxy && scope) throw refusal(UNSUPPORTED, BYPASS);
   }
 
   /** Ends a lost transaction in the proxy too. The next command reports a broken connection. */

@@ -4,6 +4,7 @@ import { noteReturn } from "./acquire.js";
 import { bound, boundToCaller, currentContext } from "./context.js";
 import { once, wrap } from "./hook.js";
 import { noteBeginning } from "./local-transaction.js";
+import type { Check } from "./mysql-bypass.js";
 import { type Answer, type Command, MysqlSession, PLAIN_ROWS } from "./mysql-session.js";
 
 type Callback = (error: unknown, ...result: unknown[]) => void;
@@ -152,6 +153,7 @@ function commandOf(queued: Queued, line: Line, session: MysqlSession): Command {
   const text = queued.sql ?? queued.statement?.query ?? queued.query;
   const isPrepare = queued.query !== undefined;
   let report: ((answer: Answer) => void) | undefined;
+  let check: Check | undefined;
   let status: number | undefined;
   let hasAffectedRows = false;
   let hasReturnedRows: boolean | undefined;
@@ -172,10 +174,16 @@ function commandOf(queued: Queued, line: Line, session: MysqlSession): Command {
   };
 
   const { onResult } = queued;
-  queued.onResult &&= bound(context, (error, ...result) => {
-    if (error) end(error);
+  const respond: Callback = bound(context, (error, ...result) => {
+    if (error || check) end(error ?? undefined);
     onResult?.call(queued, error, ...result);
   });
+  queued.onResult &&= (error, ...result) => {
+    // Outside the promise, which would swallow an error of the application's callback.
+    const later = process.nextTick.bind(process, respond);
+    if (check) check(error).then(later.bind(undefined, error, ...result), later);
+    else respond(error, ...result);
+  };
   const emit = bound(context, queued.emit.bind(queued));
   let isRowSet = false;
   queued.emit = (event, ...args) => {
@@ -184,7 +192,7 @@ function commandOf(queued: Queued, line: Line, session: MysqlSession): Command {
     else if (event === "end") {
       // That was the command that quits.
       if (text === undefined && !hasEnded && line.closure()) session.reportClose(true);
-      end();
+      if (!check) end();
     } else if (event === "result" && !isRowSet) {
       const header = args[0] as { serverStatus?: number; affectedRows?: number } | null;
       status = header?.serverStatus;
@@ -205,8 +213,8 @@ function commandOf(queued: Queued, line: Line, session: MysqlSession): Command {
     isReset: "resetConnectionResponse" in queued || "currentConfig" in queued,
     isCursor: !onResult,
     fail,
-    send: (given) => {
-      report = given;
+    send: (givenReport, givenCheck) => {
+      [report, check] = [givenReport, givenCheck];
       if (hasEnded) end();
       else line.add(queued, fail);
     },

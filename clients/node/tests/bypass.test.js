@@ -3,9 +3,12 @@
 import assert from "node:assert/strict";
 import { AsyncResource } from "node:async_hooks";
 import { randomUUID } from "node:crypto";
+import { readFileSync } from "node:fs";
 import { before, test } from "node:test";
 
-import { local, withXid } from "accede";
+import { instrumentMysql2, instrumentPg, local, withXid } from "accede";
+import mysql2 from "mysql2/promise";
+import pg from "pg";
 import QueryStream from "pg-query-stream";
 
 import { LIBRARIES, newPostgres } from "./libraries.js";
@@ -25,24 +28,63 @@ before(() =>
     CREATE OR REPLACE VIEW added AS SELECT add_customer('by a view')`),
 );
 
+before(() =>
+  mysql.rows(`CREATE FUNCTION IF NOT EXISTS add_buyer(address text) RETURNS int DETERMINISTIC
+    BEGIN INSERT INTO buyer (email) VALUES (address); RETURN 1; END`),
+);
+
+/** Each opens a connection that takes several statements in one text, and resolves to its `rows`. */
+const SERVERS = {
+  async postgresql(t) {
+    const client = instrumentPg(new pg.Client({ connectionString: CAPTURED }));
+    await client.connect();
+    t.after(() => client.end());
+    return async (text) => (await client.query(text)).rows;
+  },
+  async mysql(t) {
+    const options = { uri: process.env.ACCEDE_TEST_MARIADB_URL, multipleStatements: true };
+    const connection = instrumentMysql2(await mysql2.createConnection(options));
+    t.after(() => connection.end());
+    return async (text) => (await connection.query(text))[0];
+  },
+};
+const STATEMENTS = readFileSync(new URL("direct-statements.txt", import.meta.url), "utf8");
+
+for (const [, server, section] of STATEMENTS.matchAll(/^\[(\w+)\]\n((?:(?!\[).*\n)+)/gm)) {
+  test(`${server}: the shared statements get their verdicts`, async (t) => {
+    const rows = await SERVERS[server](t);
+    await rows("INSERT INTO balance VALUES ('a', 1)");
+    for (const [, verdict, text] of section.matchAll(/^(\w+) +(.*)/gm)) {
+      if (verdict === "setup") {
+        await rows(text);
+        continue;
+      }
+      const expect = verdict === "runs" ? assert.doesNotReject : refused;
+      const attempt = () => inXid(() => rows(text));
+      await expect(attempt, text);
+      await rows("BEGIN");
+      await expect(attempt, text);
+      await rows("COMMIT");
+      assert.deepEqual(await rows("SELECT id FROM ledger WHERE account = 'direct'"), [], text);
+    }
+    await rows("DELETE FROM balance WHERE id = 'a'");
+  });
+}
+
 const POSTGRES = {
   url: BARE,
   insert,
   list: (prefix) => emails(prefix, database),
   spellings: (id) => [
-    `SELECT add_customer('${id}')`,
     "TABLE added",
     `EXPLAIN ANALYZE ${insert(id)}`,
-    "EXPLAIN ANALYZE SELECT 1 INTO created",
     "DEALLOCATE ALL; PREPARE p AS SELECT 1 INTO created; EXPLAIN ANALYZE EXECUTE p",
     "SELECT 1 INTO created",
-    "CREATE TABLE created ()",
     `COPY (${insert(id)} RETURNING 1) TO STDOUT`,
     `DEALLOCATE ALL; PREPARE p AS ${insert(id)}; EXECUTE p`,
     `SELECT E'\\'', $a$'$a$; COMMIT; ${insert(id)}`,
     `/* /* */ SET */ ${insert(id)}`,
     `BEGIN READ WRITE; ${insert(id)}`,
-    `SET transaction_read_only = off; ${insert(id)}`,
     `DECLARE late CURSOR WITH HOLD FOR SELECT add_customer('${id}')`,
   ],
 };
@@ -50,7 +92,7 @@ const MYSQL = {
   url: mysql.DIRECT,
   insert: mysql.insert,
   list: mysql.emails,
-  spellings: (id) => ["CREATE TABLE created (a int)", `COMMIT; ${mysql.insert(id)}`, "SELECT f()"],
+  spellings: (id) => [`COMMIT; ${mysql.insert(id)}`, `SELECT add_buyer('${id}')`],
 };
 /** Each driver, hooked before and after its login, and Prisma, which converts errors. */
 const ON_POSTGRES = ["pg", "Knex", "Prisma", "postgres.js 3", "postgres.js 4"];
@@ -105,6 +147,42 @@ for (const name of ON_POSTGRES) {
     await refused(() => inXid(() => reader.begin(write)));
   });
 }
+
+for (const [name, open] of Object.entries(mysql.LIBRARIES)) {
+  test(`${name} on MySQL: reads work, but not with all checks`, async (t) => {
+    const { run, begin } = await open(t, 1, mysql.DIRECT);
+    const id = randomUUID();
+    const readBetweenWrites = async (tx) => {
+      await local(() => run(mysql.insert(id), tx));
+      await run("SELECT 1", tx);
+      await refused(async () => await run(`SELECT add_buyer('${id} hidden')`, tx));
+    };
+    await inXid(async () => {
+      await run("SELECT id FROM buyer LIMIT 1 FOR UPDATE");
+      await assert.rejects(async () => await run("SELECT missing"), saying(/Unknown column/));
+      await begin(readBetweenWrites);
+    });
+    assert.deepEqual(await mysql.emails(id), [id]);
+    turnChecksOn(t);
+    const read = inXid(() => run("SELECT 1"));
+    await assert.rejects(read, saying(/ACCEDE_CHECKS=warn allows this/));
+  });
+}
+
+test("the streams and prepared statements of mysql2 are guarded too", async (t) => {
+  const pool = mysql.newPool(t, { connectionLimit: 1 }, mysql.DIRECT);
+  const id = randomUUID();
+  const stream = (text) => pool.pool.query(text).stream().toArray();
+  await inXid(async () => {
+    assert.deepEqual(await stream("SELECT 1 AS one"), [{ one: 1 }]);
+    await assert.rejects(stream(`SELECT add_buyer('${id}')`), { sqlState: "25006" });
+    assert.deepEqual((await pool.execute("SELECT ? AS one", ["1"]))[0], [{ one: "1" }]);
+    await refused(pool.execute("SELECT add_buyer(?) FROM (SELECT 1) one FOR UPDATE", [id]));
+    await assert.rejects(pool.execute("SELECT missing"), /Unknown column/);
+  });
+  await pool.query(mysql.insert(`${id} plain`));
+  assert.deepEqual(await mysql.emails(id), [`${id} plain`]);
+});
 
 test("a standby that has been promoted is guarded", async (t) => {
   // A function that hides PostgreSQL's own gives the answer from before the promotion.
