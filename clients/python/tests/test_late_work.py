@@ -317,7 +317,7 @@ def test_the_checks_refuse_work_after_use_xid(all_checks):
     late = after_block(xid := COORDINATOR.begin("caller"))
     with pytest.raises(psycopg.NotSupportedError):
         late.run(save, unique())
-    with pytest.raises(accede.RolledBackError, match="after its use_xid block"):
+    with pytest.raises(accede.RolledBackError, match=r"use_xid block.*ACCEDE_CHECKS=warn allows"):
         late.run(accede.transaction("late")(pytest.fail))
     assert ended(xid)[0] == "ROLLED_BACK"
 

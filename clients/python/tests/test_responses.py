@@ -19,6 +19,7 @@ from starlette.requests import ClientDisconnect
 from support import (
     PROXY_URL,
     XID,
+    AbortError,
     asgi_server,
     called,
     connect,
@@ -431,6 +432,24 @@ def test_a_released_stream_is_joined_until_its_request_is_over(serve, client):
         response = client.post(serve(body, {"content-type": "text/event-stream"}), headers=headers)
     assert response.text.strip() == headers["x-accede-xid"]
     wait_for(lambda: leaked[0].run(xid_of_transaction) != headers["x-accede-xid"])
+
+
+@pytest.mark.parametrize("status", [200, 409, 503, None], ids=str)
+def test_a_request_that_is_safe_to_repeat_may_fail_after_a_write(status, all_checks):
+    def app(environ, start_response):
+        accede.safe_to_repeat()
+        may_write()
+        if status is None:
+            raise AbortError
+        start_response(f"{status} Status", [])
+        return []
+
+    heads = []
+    with called() as headers, suppress(AbortError):
+        environ = {"REQUEST_METHOD": "POST", "HTTP_X_ACCEDE_XID": headers["x-accede-xid"]}
+        accede.wsgi.XidMiddleware(app)(environ, lambda _, fields: heads.append(dict(fields)))
+    expected = {200: ["1"], None: []}.get(status, ["0"])
+    assert [head["x-accede-written"] for head in heads] == expected
 
 
 def may_write():

@@ -10,7 +10,7 @@ from ._action_handlers import Call
 from ._actions import Actions
 from ._blocks import local, use_xid
 from ._commit_hooks import after_commit, after_rollback
-from ._context import carry, current_xid, roll_back_only
+from ._context import carry, current_xid, roll_back_only, safe_to_repeat
 from ._coordinator import Coordinator, Outcome, outcome
 from ._errors import (
     AccedeError,
@@ -79,6 +79,7 @@ __all__ = [
     "roll_back_only",
     "run_saga",
     "run_saga_async",
+    "safe_to_repeat",
     "transaction",
     "use_xid",
 ]

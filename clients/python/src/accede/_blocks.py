@@ -96,8 +96,8 @@ def decorate(function: Function, block: Callable[[], Any], name: str) -> Functio
         )
     if inspect.isclass(function):
         problem = f"{name} covers only the constructor of {function!r}; decorate its methods"
-        if refuses("decorated class", problem):
-            raise TypeError(problem)
+        if refusal := refuses("decorated class", problem):
+            raise TypeError(refusal)
 
     async def run_async(*args: Any, **kwargs: Any) -> Any:
         async with block():

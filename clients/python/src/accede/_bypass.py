@@ -41,17 +41,17 @@ _MYSQL_WRITE_COUNTS = (
 )
 
 
-def refusal(link: Link) -> Exception:
+def refusal(link: Link, text: str = _PROBLEM) -> Exception:
     scope = current_scope()
     # As the proxy does after a failed write, in case the error is caught.
     if are_on() and scope.xid and not scope.is_finished:
-        scope.roll_back_only(_PROBLEM)
-    return link.unsupported(_PROBLEM)
+        scope.roll_back_only(text)
+    return link.unsupported(text)
 
 
 def _check_read(link: Link, is_read_only: bool) -> None:
-    if not is_read_only and refuses("bypass", _PROBLEM):
-        raise refusal(link)
+    if not is_read_only and (text := refuses("bypass", _PROBLEM)):
+        raise refusal(link, text)
 
 
 def guard_for(link: Link, statement: object, can_guard: bool = True) -> Guard | None:

@@ -56,17 +56,17 @@ class Call(Work):
             "so its writes may survive a rollback; add the middleware to that service, let "
             f"gateways pass x-accede-xid and {JOINED}, or make the call in accede.local"
         )
-        if refuses("unconfirmed call", problem):
-            self._scope.roll_back_only(problem)
-            raise UsageError(problem)
+        if refusal := refuses("unconfirmed call", problem):
+            self._scope.roll_back_only(refusal)
+            raise UsageError(refusal)
 
     def check_allowed(self, status: object, written: str) -> None:
         """Takes an error status that the client allows, and its header `x-accede-written`."""
         if "1" not in values_of(written) or self._scope.rollback_reason:
             return
         how = f"got the allowed status {status} after a write; let that service fail before writing"
-        if refuses("allowed status after a write", f"the call {self._name} {how}"):
-            self.fail(how)
+        if refusal := refuses("allowed status after a write", f"the call {self._name} {how}"):
+            self._scope.roll_back_only(refusal)
 
     @contextmanager
     def reading(self) -> Iterator[None]:
@@ -131,7 +131,7 @@ class _UnreadBody(Work):
             f"the response to the call {self._call} was not read to its end, so that service may "
             "have failed unnoticed; read it inside the transaction, or call in accede.local"
         )
-        return problem if refuses("unread response", problem) else None
+        return refuses("unread response", problem)
 
 
 def note_lenient_call(name: str) -> None:

@@ -5,6 +5,8 @@ from __future__ import annotations
 import logging
 import os
 
+_HINT = " (ACCEDE_CHECKS=warn allows this)"
+
 _warned: dict[str, object] = {}
 
 
@@ -12,12 +14,17 @@ def are_on() -> bool:
     return os.environ.get("ACCEDE_CHECKS") == "all"
 
 
-def refuses(check: str, problem: str) -> bool:
-    """Whether a check that has tripped must refuse. Otherwise it warns, once per process."""
+def with_hint(problem: str) -> str:
+    """The message for what only the checks refuse."""
+    return problem.removesuffix(_HINT) + _HINT
+
+
+def refuses(check: str, problem: str) -> str | None:
+    """The message with which a tripped check must refuse. Otherwise it warns, once per process."""
     if are_on():
-        return True
+        return with_hint(problem)
     warn_once(check, f"{problem} (ACCEDE_CHECKS=all refuses this)")
-    return False
+    return None
 
 
 def warn_once(topic: str, text: str) -> None:

@@ -59,6 +59,8 @@ class Scope:
     rollback_reason: str | None = None
     has_written: bool = False
     """It may have added work to its transaction, which a repeated request would add again."""
+    is_safe_to_repeat: bool = False
+    """Its handler has said that the request's writes are idempotent."""
     unanswered_calls: set[object] = field(default_factory=set)
     """The calls that may write, and whose response has not arrived or never will."""
     has_conflict: bool = False
@@ -210,6 +212,17 @@ def roll_back_only(reason: str) -> None:
             "accede.transaction, or in a request that has an XID"
         )
     scope.roll_back_only(str(reason) or "roll_back_only was called")
+
+
+def safe_to_repeat() -> None:
+    """Declares that the current request's writes are idempotent.
+
+    An error after a write then leaves the transaction open, so that the caller can repeat the
+    request. Rollback-only and pending work still count. Outside a request under an XID, this does
+    nothing.
+    """
+    if scope := _current.get().transaction:
+        scope.is_safe_to_repeat = True
 
 
 def carry(function: Function) -> Function:

@@ -29,8 +29,9 @@ def refuse_deferred(result: _Result, function: Callable[..., Any], wrapper: str)
         f"{wrapper}; wrap a function that consumes or awaits it"
     )
     # Any other function may have done its work, and return a stream of the results.
-    if is_generator_function(inspect.unwrap(function)) or refuses("deferred code", problem):
+    is_certain = is_generator_function(inspect.unwrap(function))
+    if refusal := problem if is_certain else refuses("deferred code", problem):
         if inspect.iscoroutine(result):
             result.close()
-        raise TypeError(problem)
+        raise TypeError(refusal)
     return result

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from ._checks import are_on, refuses
+from ._checks import are_on, refuses, with_hint
 from ._context import Scope
 from ._coordinator import Outcome, default_coordinator, rolled_back
 from ._errors import BeginError
@@ -50,9 +50,9 @@ class JoinedScope(Scope):
             "commit without it; await it inside the block, or start it in accede.local to make it "
             "independent"
         )
-        if refuses("late join", problem):
-            default_coordinator().roll_back(str(self.xid), problem)
-            raise rolled_back(str(self.xid), "REQUESTED", problem)
+        if refusal := refuses("late join", problem):
+            default_coordinator().roll_back(str(self.xid), refusal)
+            raise rolled_back(str(self.xid), "REQUESTED", refusal)
 
     def roll_back_only(self, reason: str) -> None:
         # The block's end, which would do this, is past. In a thread, it could lose to the commit.
@@ -61,4 +61,4 @@ class JoinedScope(Scope):
         super().roll_back_only(reason)
 
     def why_closed(self) -> str:
-        return self.refusal or "its use_xid block had ended"
+        return self.refusal or with_hint("its use_xid block had ended")

@@ -74,8 +74,8 @@ def keyed(function: Function, options: KeyOptions, around: Callable[[Any], Any])
                 f"transaction {options.name!r} has a key but no request, so a different request "
                 "with that key would get the first result; pass its data as `request`"
             )
-            if refuses("key without request", problem):
-                raise UsageError(problem)
+            if refusal := refuses("key without request", problem):
+                raise UsageError(refusal)
         return _Request(options, key, request, results, is_async)
 
     def run(*args: Any, **kwargs: Any) -> Any:

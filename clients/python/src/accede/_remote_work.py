@@ -66,8 +66,8 @@ def refuse_enclosing_writes(title: str, began: int) -> None:
             "could fail after that has committed; end the local transaction first, or begin it "
             "inside accede.transaction (under ATOMIC_REQUESTS, use non_atomic_requests)"
         )
-        if refuses("enclosing transaction", problem):
-            raise UsageError(problem)
+        if refusal := refuses("enclosing transaction", problem):
+            raise UsageError(refusal)
 
 
 def encoded(what: str, name: str, value: object) -> bytes:

@@ -8,7 +8,7 @@ import time
 from collections.abc import Iterable, Mapping
 from concurrent.futures import Future
 
-from ._checks import refuses
+from ._checks import refuses, with_hint
 from ._context import Scope, log
 from ._coordinator import default_coordinator
 from ._errors import AccedeError, BeginError
@@ -48,7 +48,7 @@ class Verdict:
     @property
     def marks(self) -> list[tuple[str, str]]:
         """The headers or trailers that tell the caller what became of its request."""
-        written = (WRITTEN, "1" if self.scope.may_have_written else "0")
+        written = (WRITTEN, "1" if self.scope.may_have_written and not self._is_excused else "0")
         return [written, (ROLLBACK_ONLY, "1")] if self.is_marked else [written]
 
     def note_error_status(self, status: object, is_server_error: bool) -> None:
@@ -116,6 +116,13 @@ class Verdict:
     def _can_refuse(self) -> bool:
         return self.is_success
 
+    @property
+    def _is_excused(self) -> bool:
+        """Whether the request has failed, but its caller may repeat it despite its writes."""
+        if self.is_success or not self.scope.is_safe_to_repeat:
+            return False
+        return not (self.is_marked or obstacle(self.scope, at_end=not self.is_due))
+
     async def _wait(self) -> None:
         scope, last_active = self.scope, time.monotonic()
         give_up = min(scope.deadline or math.inf, last_active + _MAX_WAIT_SECONDS)
@@ -160,17 +167,21 @@ class Verdict:
 
     def _reason_to_roll_back(self) -> str | None:
         """A transport that repeats a failed request hides its mark, and both would commit."""
-        if self.is_success or self._has_tried_rollback:
+        if self.is_success or self._has_tried_rollback or self._is_excused:
             return None
         may_still_write = self._is_server_error and pending(self.scope)
         if not (may_still_write or self.scope.may_have_written):
             return None
         reason = f"{self.scope.request} wrote, and then {self._failure}"
         problem = f"{reason}, so its writes may commit; fail before writing, or call roll_back_only"
-        if self._is_server_error or self.is_marked or refuses("error after a write", problem):
-            self.is_marked = self._has_tried_rollback = True
-            return reason
-        return None
+        if not (self.is_marked or self.scope.is_safe_to_repeat):
+            reason += "; if its writes are idempotent, call accede.safe_to_repeat"
+        if not (self._is_server_error or self.is_marked):
+            if not refuses("error after a write", problem):
+                return None
+            reason = with_hint(reason)
+        self.is_marked = self._has_tried_rollback = True
+        return reason
 
     def _roll_back(self, reason: str) -> str | None:
         """Returns a refusal, which no transport repeats, unless the coordinator confirms."""

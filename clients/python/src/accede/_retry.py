@@ -11,7 +11,7 @@ from collections.abc import Awaitable, Callable, Coroutine, Iterator
 from contextlib import contextmanager
 from typing import Any, TypeVar, overload
 
-from ._checks import refuses
+from ._checks import refuses, with_hint
 from ._context import attempts, current_scope, log
 from ._deferred import refuse_deferred
 from ._sql_errors import is_conflict
@@ -131,8 +131,8 @@ class _LocalRetries(Retries):
         self._attempt.is_repeated = True
         if call := self._attempt.lenient_call:
             problem = f"accede.retry repeats {call}, which may write twice; move it outside retry"
-            if refuses("repeated call", problem):
-                self._attempt.forbid(call)
+            if refuses("repeated call", problem) and not self._attempt.unrepeatable:
+                self._attempt.unrepeatable = with_hint(self._attempt.forbid(call))
         if reason := self._attempt.unrepeatable:
             if self._scope.xid:
                 self._scope.roll_back_only(reason)

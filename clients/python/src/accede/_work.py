@@ -157,15 +157,16 @@ def check_conflict(scope: Scope) -> None:
         "a conflict rolled back a local transaction, and its error was caught without repeating "
         "it; let the error through, or use accede.retry"
     )
-    if scope.has_conflict and not scope.rollback_reason and refuses("caught conflict", problem):
-        scope.rollback_reason = problem
+    is_caught = scope.has_conflict and not scope.rollback_reason
+    if is_caught and (refusal := refuses("caught conflict", problem)):
+        scope.rollback_reason = refusal
 
 
 def refuse_abandoned_work(scope: Scope) -> None:
     """For `use_xid`, whose work may still be awaited after its end."""
     for work, problem in pending(scope, at_end=True).items():
-        if work.counts_only_at_end and refuses("abandoned work", problem):
-            scope.roll_back_only(problem)
+        if work.counts_only_at_end and (refusal := refuses("abandoned work", problem)):
+            scope.roll_back_only(refusal)
 
 
 def could_block_undo(scope: Scope) -> bool:

@@ -179,6 +179,9 @@ class Steps:
     def roll_back_only(self):
         accede.roll_back_only("asked")
 
+    def safe_to_repeat(self):
+        accede.safe_to_repeat()
+
     def fail(self):
         raise RuntimeError("asked to fail")
 

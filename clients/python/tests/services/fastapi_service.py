@@ -193,6 +193,9 @@ class Steps:
     async def roll_back_only(self):
         accede.roll_back_only("asked")
 
+    async def safe_to_repeat(self):
+        accede.safe_to_repeat()
+
     async def fail(self):
         raise RuntimeError("asked to fail")
 

@@ -70,8 +70,8 @@ def _reason_to_roll_back(connection: Any, xid: str) -> str | None:
     elif link.state() is State.FAILED and not is_on_purpose:
         return _HIDDEN if _commit_fails(connection) else None
     # save() also marks the block for a rollback if it fails before it reaches the database.
-    if not is_on_purpose and link.local.may_have_open_write() and refuses("atomic", _DROPPED):
-        return _DROPPED
+    if not is_on_purpose and link.local.may_have_open_write():
+        return refuses("atomic", _DROPPED)
     return None
 
 
