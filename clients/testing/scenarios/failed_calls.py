@@ -58,6 +58,17 @@ def a_5xx_without_a_write_can_be_retried(world: World) -> None:
 
 
 @scenario
+def a_request_that_is_safe_to_repeat_can_be_retried_after_its_write(world: World) -> None:
+    same(retried(world, ["safe_to_repeat"], A, _UNAVAILABLE), ("COMMITTED", {"a", "b"}))
+
+
+@scenario
+def a_request_that_is_safe_to_repeat_can_still_ask_for_a_rollback(world: World) -> None:
+    attempt = ["safe_to_repeat"], A, ["roll_back_only"], _UNAVAILABLE
+    same(retried(world, *attempt), ("ROLLED_BACK", set()))
+
+
+@scenario
 def a_write_of_an_earlier_call_does_not_count(world: World) -> None:
     missing = call(world.own_url, ["count", "b"], _NOT_FOUND)
     same(world.run(transaction(A, call(world.own_url, B), missing)), [])
@@ -114,6 +125,9 @@ def a_conflict_may_be_retried_by_hand(world: World) -> None:
 def a_caught_failure_of_a_local_commit_prevents_the_global_one(world: World) -> None:
     xid = world.begin()
     world.post("/take?id=bad", xid)
+    # Without all checks, a later local transaction could still repeat the write.
+    if not world.has_all_checks:
+        world.ask_to_commit(xid)
     same(world.ending(xid), "ROLLED_BACK")
 
 

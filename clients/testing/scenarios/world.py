@@ -96,8 +96,11 @@ class World:
         return f"{int(begun['xid']):016x}"
 
     def commit(self, xid: str) -> None:
-        outcome = self._ask("Transactions/Commit", xid=str(int(xid, 16)))
+        outcome = self.ask_to_commit(xid)
         assert outcome.get("decision") == "DECISION_COMMIT", outcome
+
+    def ask_to_commit(self, xid: str) -> dict[str, Any]:
+        return self._ask("Transactions/Commit", xid=str(int(xid, 16)))
 
     def roll_back(self, xid: str) -> None:
         self.decide_to_roll_back(xid)

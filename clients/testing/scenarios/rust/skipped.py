@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from vocabulary import SCENARIOS
+
 _BY_REASON = {
     "Orders for actions and steps arrive on the agent's session. There is no endpoint to call.": [
         "callbacks: each direction runs its handler",
@@ -25,6 +27,13 @@ _BY_REASON = {
     "A lock has no term and no renewals of its own. It lasts as long as its client's lease.": [
         "locks: a lock is renewed while another waits for longer than its term",
         "locks: a lock whose renewals get no response is lost",
+    ],
+    "A spawned task inherits no context, and `spawn_in_transaction` must be awaited.": [
+        name for name in SCENARIOS if name.startswith("late work: ")
+    ],
+    "A callee that fails after a write always rolls back.": [
+        "failed calls: a request that is safe to repeat can be retried after its write",
+        "failed calls: a request that is safe to repeat can still ask for a rollback",
     ],
     "Neither axum nor sqlx has commit hooks.": [
         "table: the framework hook runs in an ordinary request",
