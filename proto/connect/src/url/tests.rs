@@ -14,6 +14,10 @@ fn tls_options_mean_what_they_mean_to_the_servers_own_clients() {
         ("postgres://h/d?sslmode=allow", Disable),
         ("postgres://h/d?sslmode=require", Require),
         (
+            "postgres://h/d?sslmode=no-verify&sslrootcert=-----BEGIN",
+            Require,
+        ),
+        (
             "postgres://h/d?sslmode=require&sslrootcert=-----BEGIN",
             VerifyCa,
         ),

@@ -55,6 +55,10 @@ impl Tls {
     ) -> Result<Self, String> {
         // An empty mode is refused, because it usually comes from a variable that is not set.
         let asked = options.security.remove("sslmode");
+        // Node's pg has this mode, and ignores the authorities with it.
+        let never_verifies = asked
+            .as_ref()
+            .is_some_and(|given| given.value == "no-verify");
         let asked = asked.map(|given| mode(&given.value)).transpose()?;
         let default_file = || {
             let file = Path::new(&environment("HOME")?).join(".postgresql/root.crt");
@@ -86,7 +90,7 @@ impl Tls {
             options.take("service");
         }
         mode = meet_demands(options, mode)?;
-        if mode == TlsMode::Require && authorities.is_some() {
+        if mode == TlsMode::Require && authorities.is_some() && !never_verifies {
             mode = TlsMode::VerifyCa;
         }
         if kind == Kind::Postgres && target.socket.is_some() {
@@ -111,7 +115,7 @@ fn mode(name: &str) -> Result<TlsMode, String> {
         // With `allow`, libpq tries without TLS first. sqlx never makes a second attempt.
         "disable" | "disabled" | "allow" => TlsMode::Disable,
         "prefer" | "preferred" => TlsMode::Prefer,
-        "require" | "required" => TlsMode::Require,
+        "require" | "required" | "no-verify" => TlsMode::Require,
         "verify-ca" => TlsMode::VerifyCa,
         "verify-full" | "verify-identity" => TlsMode::VerifyFull,
         _ => return Err(format!("its sslmode is unknown; {HOW_TO_USE_TLS}")),
