@@ -275,15 +275,16 @@ async fn empty_store_is_refused_beside_a_log_in_the_default_directory() {
 async fn continuing_after_failovers_needs_synchronous_replication_except_on_a_new_server() {
     let (dir, store) = (crate::directory(), postgres::database().await);
     let flags = ["--store", &store, "--store-failover", "continue"];
-    let refusal = ["synchronous_standby_names is empty"];
-    assert_has(&start_log(dir.path(), &flags), &refusal);
+    let waits = "this instance acts as under";
+    let warning = ["synchronous_standby_names is empty", waits, SERVING];
+    assert_has(&start_log(dir.path(), &flags), &warning);
     let unchecked = ["--store", &store, "--store-failover", "continue-unchecked"];
-    assert_has(&start_log(dir.path(), &unchecked), &[SERVING]);
-    assert_has(&start_log(dir.path(), &flags), &refusal);
+    assert!(!start_log(dir.path(), &unchecked).contains(waits));
     let pool = sqlx::PgPool::connect(&store).await.expect("connected");
     let new_identity = sqlx::raw_sql("VACUUM FULL accede_log").execute(&pool);
     new_identity.await.expect("rewritten");
-    assert_has(&start_log(dir.path(), &flags), &[SERVING]);
+    let log = start_log(dir.path(), &flags);
+    assert!(log.contains(SERVING) && !log.contains(waits), "{log}");
 }
 
 #[test]

@@ -133,6 +133,8 @@ pub(super) struct State {
     pub(super) needs_snapshot: bool,
     /// Whether the leader has warned that commits do not wait for a replica.
     pub(super) is_asynchronous: bool,
+    /// Whether they did not at the start, so that a failover needs an operator.
+    pub(super) must_wait: bool,
     pub(super) notice: Option<String>,
 }
 

@@ -7,18 +7,26 @@ use super::instance::{AfterFailover, Instance};
 use super::tables::StoreError;
 
 impl Instance {
-    /// Refuses to start on a server whose failover could lose rows. A server that was just promoted
-    /// often has no replica yet, and continuing on it is the setting's purpose, so it is accepted.
+    /// Acts as under [`AfterFailover::Wait`] on a server whose failover could lose rows. A server that
+    /// was just promoted often has no replica yet, and continuing on it is the setting's purpose, so
+    /// it is accepted.
     pub(super) async fn check_replication(
         &self,
         database: &mut Connection,
     ) -> Result<(), StoreError> {
-        match self.replication_problem(database).await? {
-            Some(problem) if !database.run(|db| db.has_failed_over()).await? => {
-                Err(StoreError::refusal(problem))
-            }
-            _ => Ok(()),
+        if let Some(problem) = self.replication_problem(database).await?
+            && !database.run(|db| db.has_failed_over()).await?
+        {
+            self.update(|state| {
+                state.must_wait = true;
+                state.is_asynchronous = true;
+            });
+            tracing::warn!(
+                store = %self.0.store,
+                "{problem}. Until its next start, this instance acts as under \"wait\""
+            );
         }
+        Ok(())
     }
 
     /// Warns each time that replication stops being synchronous.

@@ -116,7 +116,9 @@ impl<S: StateMachine> Replica<S> {
     async fn after_failover(&mut self, standby: &mut Standby) -> Result<(), Trouble> {
         let shared = &self.instance.0;
         let has_waited = standby.silence.elapsed() >= shared.log.scaled(AWAIT_REFILL);
-        if shared.config.after_failover == AfterFailover::Wait || !has_waited {
+        let must_wait =
+            shared.config.after_failover == AfterFailover::Wait || self.instance.state().must_wait;
+        if must_wait || !has_waited {
             return Err(Trouble::NeedsRecovery);
         }
         let row = self.tail.last().then_recovered(&Recovered {

@@ -83,7 +83,7 @@ pub static SETTINGS: [Setting; 45] = [
         flag: "store-failover",
         allowed: "wait or continue; continue-unchecked if the storage replicates",
         about: "What to do if the store has failed over and the last leader is gone: wait for \
-         `accede cluster recover`, or continue, which requires synchronous replication.",
+         `accede cluster recover`, or continue, which acts as wait without synchronous replication.",
         kind: Kind::Word,
     },
     Setting {
