@@ -6,6 +6,7 @@
 //! and each dialect converts them to their stored form.
 
 mod expected;
+pub(crate) mod merge;
 pub mod mysql;
 pub mod postgres;
 pub mod sqlite;

@@ -2,6 +2,7 @@
 
 pub mod analysis;
 mod change;
+pub mod clock;
 pub mod functions;
 pub mod insert;
 pub(crate) mod json;

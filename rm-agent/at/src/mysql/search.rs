@@ -4,34 +4,26 @@ use std::collections::BTreeSet;
 
 use super::{
     analysis::Reader,
+    clock::CLOCKS,
     functions::is_built_in_with_effects,
     statement::{Clause, Write},
     uses::Call,
 };
 use crate::statement::Unsupported;
 
-/// Built-in functions whose values can differ between two statements.
+/// The built-in functions, apart from [`CLOCKS`], whose values can differ between two statements.
 const VOLATILE: &[&str] = &[
-    "CURDATE",
-    "CURRENT_DATE",
     "CURRENT_TIME",
-    "CURRENT_TIMESTAMP",
     "CURTIME",
     "IS_FREE_LOCK",
     "IS_USED_LOCK",
     "LASTVAL",
     "LAST_INSERT_ID",
-    "LOCALTIME",
-    "LOCALTIMESTAMP",
-    "NOW",
     "RAND",
     "RANDOM_BYTES",
     "SYSDATE",
     "SYS_GUID",
-    "UNIX_TIMESTAMP",
-    "UTC_DATE",
     "UTC_TIME",
-    "UTC_TIMESTAMP",
     "UUID",
     "UUID_SHORT",
 ];
@@ -43,14 +35,21 @@ pub struct Search {
     pub reads_others: bool,
     /// Evaluating it may change something, such as a variable or a sequence.
     pub has_effects: bool,
-    /// It depends on the time or on chance.
+    /// It depends on chance, or on something else that changes unforeseeably.
     is_volatile: bool,
+    /// It depends on the date and time.
+    reads_clock: bool,
 }
 
 impl Search {
     /// Whether it can be evaluated again, and then still matches the rows that it has locked.
     pub fn is_repeatable(self) -> bool {
         self == Self::default()
+    }
+
+    /// Whether it is repeatable except for the passing of time.
+    pub fn is_foreseeable(self) -> bool {
+        !(self.reads_others || self.has_effects || self.is_volatile)
     }
 }
 
@@ -119,6 +118,7 @@ impl Reader<'_> {
                     .any(|call| is_built_in_with_effects(&call.name))
                 || has(&["NEXT", "NEXTVAL", "SLEEP"]),
             is_volatile: has(VOLATILE),
+            reads_clock: has(&CLOCKS.map(|(name, _)| name)),
         })
     }
 }

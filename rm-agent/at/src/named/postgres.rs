@@ -3,7 +3,9 @@
 
 use std::collections::BTreeSet;
 
-use super::{Column, Named, RowSelection, Source, named};
+use sqlparser::ast::Statement;
+
+use super::{Column, Named, RowSelection, Source, merge, named};
 use crate::{
     nesting,
     postgres::{analysis::parse, rewrite::image_of},
@@ -15,7 +17,11 @@ use crate::{
 /// value.
 pub fn named_images(sql: &str, which: RowSelection, table: &Table) -> Option<String> {
     nesting::read_again(sql, || {
-        named(&parse(sql)?, which, table.columns.len())?.query(which, table)
+        let named = match parse(sql)? {
+            Statement::Merge(statement) => merge::sought(&statement, table),
+            statement => named(&statement, which, table.columns.len()),
+        };
+        named?.query(which, table)
     })
 }
 

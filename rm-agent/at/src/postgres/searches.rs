@@ -1,8 +1,14 @@
 //! Finds the parts of a statement that look for rows, even if the parser does not know their syntax.
 
-use super::{analysis::analyse, lexer::tokenize};
+use sqlparser::ast::Statement;
+
+use super::{
+    analysis::{analyse, parse},
+    lexer::tokenize,
+};
 use crate::{
-    named::RowSelection,
+    named::{RowSelection, merge},
+    nesting,
     statement::{Analysis, TableName, Wait},
     token::{Token, is_keyword_at},
 };
@@ -21,6 +27,8 @@ pub struct Search<'a> {
     /// The row count with which the whole statement shows that this search has missed nothing.
     /// `None` if no count shows that, as for a write inside a WITH clause.
     pub enough: Option<usize>,
+    /// If the text turns out to give no key, the search depends on all rows of its table.
+    pub is_merge: bool,
 }
 
 /// Whether a search may have missed a row, given its [`Search::enough`] and the statement's count.
@@ -35,6 +43,7 @@ pub fn searches(sql: &str) -> Vec<Search<'_>> {
             sql,
             table: None,
             enough: None,
+            is_merge: false,
         }];
     };
     let whole = Part {
@@ -106,6 +115,7 @@ impl<'a> Part<'a, '_> {
             sql,
             table: Some(table),
             enough: Some(expected.rows),
+            is_merge: false,
         })
     }
 
@@ -199,9 +209,15 @@ impl<'a> Part<'a, '_> {
             && self
                 .outermost("from using")
                 .any(|index| !self.is(index - 1, "delete distinct"));
+        let is_merge = self.is(verb, "merge");
+        let target = || match parse(sql)? {
+            Statement::Merge(statement) => merge::target(&statement),
+            _ => None,
+        };
         Some(Search {
             sql,
-            table: None,
+            table: is_merge.then(|| nesting::read_again(sql, target)).flatten(),
+            is_merge,
             enough: (!has_source && count("any some") == 0).then(|| 1 + count("or") + listed),
         })
     }

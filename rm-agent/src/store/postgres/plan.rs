@@ -308,15 +308,20 @@ impl Planning<'_> {
             };
             let table = match self.table(name).await {
                 // The name is that of a WITH query, or of nothing.
-                Err(Error::Statement { .. }) => continue,
-                Ok(info) if info.obstacle.is_some() => continue,
-                info => Arc::clone(&info?.table),
+                Err(Error::Statement { .. }) => None,
+                Ok(info) if info.obstacle.is_some() => None,
+                info => Some(Arc::clone(&info?.table)),
             };
-            let query = named_images(search.sql, RowSelection::Searched, &table);
-            planned.extend(query.map(|query| PlannedSearch {
-                enough: search.enough,
-                lookup: Some((for_table(query, &table, sql).into(), table)),
-            }));
+            let lookup = table.and_then(|table| {
+                let query = named_images(search.sql, RowSelection::Searched, &table)?;
+                Some((for_table(query, &table, sql).into(), table))
+            });
+            if lookup.is_some() || search.is_merge {
+                planned.push(PlannedSearch {
+                    enough: search.enough,
+                    lookup,
+                });
+            }
         }
         Ok(Plan::Unparsed(planned))
     }

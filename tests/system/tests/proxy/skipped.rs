@@ -339,7 +339,7 @@ async fn statement_with_unknown_rows_waits_for_the_writers_of_its_table() -> Res
         ("DELETE FROM U&\"stock\" WHERE product = 1", false),
         ("SELECT FROM ONLY stock WHERE product = 1 FOR UPDATE", false),
         (
-            "MERGE INTO stock USING (VALUES (1), (2)) s(n) ON product = n WHEN MATCHED THEN DELETE",
+            "MERGE INTO stock USING (VALUES (1), (2)) s(n) ON product + 0 = n WHEN MATCHED THEN DELETE",
             false,
         ),
         (
@@ -464,5 +464,37 @@ async fn temporal_keys_are_locked_without_their_periods() -> Result<()> {
         );
         assert_eq!(f.ended(first).await?, Status::RolledBack, "{first_sql}");
     }
+    Ok(())
+}
+
+#[tokio::test]
+async fn merge_waits_only_for_the_keys_that_its_source_gives() -> Result<()> {
+    let merge = |source: &str, on: &str| {
+        format!("MERGE INTO stock s USING {source} ON {on} WHEN MATCHED THEN UPDATE SET count = 5")
+    };
+    if !postgres::has_statement(&merge("", "")) {
+        return Ok(());
+    }
+    let f = Fixture::new().await?;
+    let proxy = f.proxy(&[]).await?;
+    let (first, second) = (f.begin().await?, f.begin().await?);
+    proxy.client_in(first).await?.ok(&[DELETE]).await?;
+    let mut client = proxy.client_in(second).await?;
+    let others = [
+        merge("(VALUES (2, now()), (30, now())) v (n, at)", "product = n"),
+        merge(
+            "(SELECT 3 AS product) v",
+            "v.product = s.product AND count > 0",
+        ),
+        merge("unnest(ARRAY[4]) n", "(s.product = n)"),
+    ];
+    client.ok(&others.each_ref().map(String::as_str)).await?;
+    let deleted = merge("(VALUES (1), (2)) v (n)", "s.product = v.n");
+    let answer = client.query(&deleted).answer();
+    let decide = async {
+        f.until_lock_wait().await?;
+        f.decide(first, false).await
+    };
+    assert_eq!(tokio::try_join!(answer, decide)?.0, "error 40001, idle");
     Ok(())
 }

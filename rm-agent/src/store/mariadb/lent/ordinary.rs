@@ -15,7 +15,12 @@ use crate::{
     store::{
         mariadb::{
             AtPool, Statement,
-            ordinary::{Conflicts, footprint::Outline, records::Listing, rows::Rows},
+            ordinary::{
+                Conflicts,
+                footprint::Outline,
+                records::Listing,
+                rows::{Rows, Timing},
+            },
             session,
         },
         transaction::retry::Retry,
@@ -186,7 +191,14 @@ impl Loan {
             return Ok(false);
         };
         let statement = Statement::lent(sql, arguments, self.notes());
-        ordinary.rows = target.find_rows(self.pooled.get(), &statement).await?;
+        let timing = Timing {
+            // One wait for the rows' locks, and one for the coordinator.
+            delay: 2 * self.pool.lock_wait(),
+            commits_at_once: ordinary.work.autocommits && !ordinary.work.is_in_transaction,
+        };
+        ordinary.rows = target
+            .find_rows(self.pooled.get(), &statement, timing)
+            .await?;
         Ok(true)
     }
 

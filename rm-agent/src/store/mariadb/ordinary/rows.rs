@@ -1,7 +1,7 @@
 //! Asks the client's session which rows a statement is about to write. The queries change nothing,
 //! and whatever they cannot tell stays unknown.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, time::Duration};
 
 use sqlx::MySqlConnection;
 
@@ -10,7 +10,7 @@ use crate::{
     at::{
         image::RowImage,
         lock_key::{named_keys, primary_key},
-        mysql::{lexer::tokenize, statement::Clause, types::Class},
+        mysql::{clock, lexer::tokenize, statement::Clause, types::Class},
         named::{
             RowSelection,
             mysql::{NamedImages, base, is_locked, named_images},
@@ -53,6 +53,15 @@ impl Rows {
     }
 }
 
+/// How the statement will run.
+#[derive(Clone, Copy)]
+pub(in crate::store::mariadb) struct Timing {
+    /// It starts within this time.
+    pub(in crate::store::mariadb) delay: Duration,
+    /// Its transaction ends with it, so surplus locks do not last.
+    pub(in crate::store::mariadb) commits_at_once: bool,
+}
+
 /// The table with NULL in place of each column that no lock key depends on.
 pub(super) fn keys_only(table: &Table) -> Table {
     let locked = (0..table.columns.len()).filter(|&position| is_locked(table, position));
@@ -73,6 +82,7 @@ impl Target {
         &self,
         connection: &mut MySqlConnection,
         statement: &Statement,
+        timing: Timing,
     ) -> Result<Rows, sqlx::Error> {
         let mut rows = Rows::default();
         // In another time zone, the text of a key is not that of its images. Any query would reset
@@ -86,7 +96,8 @@ impl Target {
             return Ok(rows);
         }
         if self.write.insert.is_none() {
-            self.search(connection, statement, &mut rows).await?;
+            self.search(connection, statement, timing, &mut rows)
+                .await?;
         }
         // A trigger may store other values than the statement gives.
         if self.info.triggers.is_empty() {
@@ -99,6 +110,7 @@ impl Target {
         &self,
         connection: &mut MySqlConnection,
         statement: &Statement,
+        timing: Timing,
         rows: &mut Rows,
     ) -> Result<(), sqlx::Error> {
         let (write, table) = (&self.write, &self.info.table);
@@ -112,16 +124,20 @@ impl Target {
             .naming(statement, RowSelection::Searched)
             .filter(|_| !is_misread);
         // Among more rows than its LIMIT, the statement may choose any.
-        if write.search.is_repeatable()
-            && (write.limit.is_none() || naming.is_some())
-            && let Some(found) = self.lock(connection, statement, condition).await?
+        if write.search.is_foreseeable()
+            && (write.limit.is_none() || naming.is_some() || timing.commits_at_once)
+            && let Some(conditions) = clock::within(condition, timing.delay)
+            && let Some(found) = self.lock_any(connection, statement, &conditions).await?
         {
             rows.searched = Some(found.iter().map(|row| primary_key(table, row)).collect());
             let values = found
                 .iter()
                 .flat_map(|row| named_keys(table, row).exclusive);
             rows.unique_values = Some(values.collect());
-            if naming.is_some() && found.len() == write.expected.rows {
+            if naming.is_some()
+                && write.search.is_repeatable()
+                && found.len() == write.expected.rows
+            {
                 return Ok(());
             }
             rows.may_grow = true;
@@ -154,6 +170,23 @@ impl Target {
         };
         classes.any(|class| matches!(class, Some(Class::Text | Class::Bytes | Class::Weight)))
             && (0..tokens.len()).any(is_number)
+    }
+
+    /// Like [`lock`](Self::lock), for the rows that match any of the conditions.
+    async fn lock_any(
+        &self,
+        connection: &mut MySqlConnection,
+        statement: &Statement,
+        conditions: &[String],
+    ) -> Result<Option<Vec<RowImage>>, sqlx::Error> {
+        let mut all = Vec::new();
+        for condition in conditions {
+            match self.lock(connection, statement, condition).await? {
+                Some(found) => all.extend(found),
+                None => return Ok(None),
+            }
+        }
+        Ok(Some(all))
     }
 
     /// Locks and returns all rows that match the condition, unless they are too many. A branch that

@@ -137,6 +137,10 @@ impl Local<'_> {
                 false => connection.ask(&identify).await,
             };
             let [id, is_locked, encoding] = &ids.map_err(looking_up)?.concat()[..] else {
+                // The target is a view, whose tables may have the capture.
+                if search.is_merge {
+                    self.doubt_tables(connection, sql).await?;
+                }
                 continue;
             };
             if encoding != "UTF8" {
@@ -150,14 +154,19 @@ impl Local<'_> {
                 .lockable_table(id)
                 .await?
                 .map(|info| Arc::clone(&info.table));
-            lookups.extend(table.and_then(|table| {
-                Some(Lookup {
-                    query: in_hex(&named_images(sql, RowSelection::Searched, &table)?),
+            let Some(table) = table else {
+                continue;
+            };
+            match named_images(sql, RowSelection::Searched, &table) {
+                Some(query) => lookups.push(Lookup {
+                    query: in_hex(&query),
                     table,
                     is_counted,
                     has_parameters,
-                })
-            }));
+                }),
+                None if search.is_merge => self.doubt_tables(connection, sql).await?,
+                None => {}
+            }
         }
         Ok(lookups)
     }

@@ -83,6 +83,8 @@ async fn writes_that_leave_undecided_rows_alone_need_no_coordinator() -> Result<
     let unrelated = [
         "UPDATE stock SET count = 5 WHERE product > 1",
         "UPDATE stock SET count = 6 WHERE product = 2 AND EXISTS (SELECT 1 FROM part)",
+        "UPDATE stock SET count = 7 WHERE product > YEAR(NOW()) / 2000 AND CURRENT_DATE > 0",
+        "UPDATE stock SET count = 8 WHERE product > 1 ORDER BY count LIMIT 1",
         "DELETE FROM stock WHERE product = 3 LIMIT 1",
         "INSERT INTO stock VALUES (4, 4)",
         "INSERT INTO item (name) VALUES ('b') ON DUPLICATE KEY UPDATE name = VALUES(name)",
@@ -120,6 +122,10 @@ async fn write_waits_for_any_branch_whose_undo_it_could_obstruct() -> Result<()>
         (TAKE, "SELECT take()"),
         (TAKE, "DO take()"),
         (TAKE, "CALL refill()"),
+        (
+            TAKE,
+            "UPDATE stock SET count = 9 WHERE count < UNIX_TIMESTAMP() ORDER BY product LIMIT 1",
+        ),
         (
             TAKE,
             "UPDATE stock SET count = 6 WHERE product = 2 AND NOW() < 0 || count > 0",
@@ -161,6 +167,21 @@ async fn write_waits_for_any_branch_whose_undo_it_could_obstruct() -> Result<()>
             "{ordinary}: {error:?}"
         );
     }
+    Ok(())
+}
+
+#[tokio::test]
+async fn write_waits_for_a_row_that_its_condition_is_about_to_match() -> Result<()> {
+    let f = Fixture::new(&[]).await?;
+    let holder = f.begin().await?;
+    let expires_soon = "UPDATE stock SET count = UNIX_TIMESTAMP() + 5 WHERE product = 1";
+    f.client_in(holder).await?.run(expires_soon).await?;
+    let mut client = f.client_in("local").await?;
+    let expire = "DELETE FROM stock WHERE count > 1000 AND count < UNIX_TIMESTAMP()";
+    client.start(expire).await?;
+    f.until_lock_wait().await?;
+    f.roll_back(holder).await?;
+    assert!(client.finish().await?.error.is_none());
     Ok(())
 }
 
