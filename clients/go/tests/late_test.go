@@ -147,6 +147,27 @@ func TestLateWorkLeavesALimitedDatabaseToItsTransaction(t *testing.T) {
 	}
 }
 
+func TestLateWorkKeepsNoConnectionWithPreparedStatements(t *testing.T) {
+	db, late := openWrapped(t, "postgres"), newListener(t)
+	defer db.Close()
+	db.SetMaxOpenConns(3)
+	var backend int
+	statement, err := db.Prepare("SELECT pg_backend_pid()")
+	check(t, err)
+	check(t, statement.QueryRow().Scan(&backend))
+	check(t, accede.Transaction(t.Context(), "order", func(ctx context.Context) error {
+		late.start(late.request(ctx, db.PingContext), 1, func(ctx context.Context) error { return errorOf(statement.ExecContext(ctx)) })
+		await(t, "it has lent its slot", func() bool { return db.Stats().MaxOpenConnections == 4 })
+		await(t, "its connection is closed", func() bool {
+			var isOpen bool
+			check(t, db.QueryRow("SELECT count(*) > 0 FROM pg_stat_activity WHERE pid = $1", backend).Scan(&isOpen))
+			return !isOpen
+		})
+		return nil
+	}))
+	check(t, <-late.results)
+}
+
 func TestLateWorkWaitsOnItsConnectionUnlessALocalTransactionIsOpen(t *testing.T) {
 	eachDriver(t, func(t *testing.T, begin beginner, rows customers) {
 		late, conn := newListener(t), acquire(t, requiredURL())

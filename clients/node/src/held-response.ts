@@ -1,5 +1,6 @@
 import type { OutgoingHttpHeader, OutgoingHttpHeaders, ServerResponse } from "node:http";
 
+import { bound } from "./context.js";
 import { messageOf, warn } from "./errors.js";
 import { isEventStream, MAX_HELD_BYTES, ROLLBACK_ONLY_HEADER } from "./headers.js";
 import { wrap } from "./hook.js";
@@ -121,7 +122,9 @@ export class HeldResponse {
       // Without backpressure, an endless source would keep the rollback from being sent.
       return name === "write" ? !this.#aborting : response;
     });
-    return next;
+    // Earlier middleware, such as a session store, may use the database before it ends the response.
+    // As late work, it would wait for the caller, which waits for the response.
+    return name === "end" ? bound(undefined, next) : next;
   }
 
   #pretendSent(): void {

@@ -154,6 +154,17 @@ for (const [name, open] of Object.entries(CONNECTIONS)) {
   });
 }
 
+test("earlier middleware can use the database before it ends the response", async (t) => {
+  const pool = newPool(t);
+  const url = await serve(t, (request, response) => {
+    const end = response.end.bind(response);
+    response.end = (body) => pool.query("SELECT 1").then(() => end(body));
+    accede.middleware()(request, response, () => response.end("done"));
+  });
+  const call = async () => (await accede.instrumentFetch({ strict: true })(url)).text();
+  assert.equal(await transaction("test", call), "done");
+});
+
 const CLIENTS = {
   fetch: (url, signal) => accede.instrumentFetch({ strict: true })(url, { method: "POST", signal }),
   axios: (url, signal) =>

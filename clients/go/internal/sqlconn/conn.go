@@ -157,6 +157,11 @@ func (c *Conn) CheckNamedValue(value *driver.NamedValue) error {
 
 // ResetSession is called with the context of the next user.
 func (c *Conn) ResetSession(ctx context.Context) error {
+	// A waiter cannot close a connection with prepared statements, but database/sql can. Its last attempt
+	// waits without a connection.
+	if c.prepared > 0 && scope.From(ctx).IsOver() && !c.passesSoon(ctx) {
+		return driver.ErrBadConn
+	}
 	if err := c.checkOut(ctx); err != nil {
 		return asBadConn(err)
 	}

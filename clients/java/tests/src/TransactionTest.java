@@ -1,3 +1,4 @@
+import static org.junit.jupiter.api.Assertions.assertDoesNotThrow;
 import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertNotEquals;
 import static org.junit.jupiter.api.Assertions.assertNull;
@@ -143,6 +144,12 @@ class TransactionTest {
             entered.join();
         };
         try {
+            if (isBorrowed && !Support.CHECKS) {
+                xid = Support.begin();
+                assertDoesNotThrow(() -> XidContext.with(xid, detach));
+                assertEquals(Outcome.ACTIVE, accede.outcome(xid));
+                return;
+            }
             Support.assertRolledBack("\"detached\" was still running", isBorrowed
                     ? () -> XidContext.with(Support.begin(), detach) : () -> accede.transaction("outer", detach));
         } finally {

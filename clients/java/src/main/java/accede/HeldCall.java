@@ -135,6 +135,16 @@ final class HeldCall<Q, R> extends SimpleForwardingServerCall<Q, R> {
             }
             hasEnded = true;
         }
+        // Outer interceptors may use the database while they close the call, for which the caller waits.
+        Scope outerExempt = LateWork.swapExempt(scope);
+        try {
+            end();
+        } finally {
+            LateWork.swapExempt(outerExempt);
+        }
+    }
+
+    private void end() {
         noticeLeaving(status);
         scope.endRequest();
         scope.finishRequest(status.isOk());

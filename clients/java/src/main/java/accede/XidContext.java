@@ -33,12 +33,13 @@ public final class XidContext {
     /**
      * Runs the work in the given transaction, or in none if {@code xid} is null.
      *
-     * @throws RolledBackException if the work returned after {@link #rollBackOnly} or before an inner transaction in
-     *     another thread, and no enclosing call or request can report that
+     * @throws RolledBackException if the work returned after {@link #rollBackOnly} or, with all checks, before an inner
+     *     transaction in another thread, and no enclosing call or request can report that
      */
     public static <T, E extends Exception> T with(Xid xid, Work<T, E> work) throws E {
         Scope outer = ownScope();
-        Scope known = xid == null ? Scope.NONE : xid.equals(outer.xid) ? outer : Transaction.scopeOf(xid);
+        boolean isInside = xid != null && xid.equals(outer.xid) && !outer.isOver();
+        Scope known = xid == null ? Scope.NONE : isInside ? outer : Transaction.scopeOf(xid);
         if (known != null) {
             return in(known, work);
         }
@@ -50,7 +51,9 @@ public final class XidContext {
             scope.checkConflict();
         } finally {
             scope.finishUnchecked();
-            scope.describePending(InnerTransaction.class).ifPresent(scope::rollBackOnly);
+            // The caller may still wait for that thread before it decides.
+            scope.describePending(InnerTransaction.class).filter(problem -> Checks.refuses("unfinished inner", problem))
+                    .map(Checks::explain).ifPresent(scope::rollBackOnly);
             scope.end();
             OutcomePoller.watch(scope);
             objection = scope.rollBackReason();
