@@ -6,7 +6,10 @@ use tokio::sync::Semaphore;
 use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
 
-use crate::{Config, Error, HeldConfig, cancel::Cancels, monitoring::Metrics, tls::OwnCertificate};
+use crate::{
+    Config, Error, HeldConfig, cancel::Cancels, loss::AwaitedRepeats, monitoring::Metrics,
+    tls::OwnCertificate,
+};
 
 /// The message for a client above `--max-connections`.
 pub(crate) const TOO_MANY: &str =
@@ -23,6 +26,7 @@ pub(crate) struct Clients {
     pub(crate) connection_permits: Semaphore,
     pub(crate) cancels: Arc<Cancels>,
     pub(crate) metrics: Metrics,
+    pub(crate) repeats: AwaitedRepeats,
     pub(crate) stopping: CancellationToken,
 }
 
@@ -35,6 +39,7 @@ impl Clients {
         if requires_tls && tls.is_none() {
             return Err(Error::OffLoopback(config.listen.clone()));
         }
+        let stopping = CancellationToken::new();
         Ok(Self {
             certificate,
             tls,
@@ -43,7 +48,8 @@ impl Clients {
             connection_permits: Semaphore::new(config.max_connections),
             cancels: Arc::default(),
             metrics: Metrics::new(held),
-            stopping: CancellationToken::new(),
+            repeats: AwaitedRepeats::new(stopping.clone()),
+            stopping,
         })
     }
 }

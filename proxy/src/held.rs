@@ -11,7 +11,7 @@ mod peers;
 mod pool;
 
 use std::{
-    collections::HashMap,
+    collections::{HashMap, HashSet},
     sync::{
         Arc,
         atomic::{AtomicBool, AtomicU64, Ordering},
@@ -42,6 +42,7 @@ use crate::{
     Config, Error, HeldConfig, Shared,
     limits::{CLOSE_TIMEOUT, LAST_ORDER},
     listener::Listener,
+    loss,
     stream::Stream,
     text_cache::TextCache,
 };
@@ -59,6 +60,8 @@ pub(crate) struct Holder {
     branches: TaskTracker,
     is_draining: AtomicBool,
     last_client: AtomicU64,
+    /// The warnings that were logged.
+    warnings: Mutex<HashSet<&'static str>>,
 }
 
 impl Holder {
@@ -74,6 +77,7 @@ impl Holder {
             isolation: held.isolation,
             reads_wait: held.reads_wait,
             lock_wait: held.lock_wait,
+            has_all_checks: loss::has_all_checks(),
             copied_settings: held.copied_settings.clone(),
             has_written: HAS_WRITTEN,
             is_mark: IS_MARK,
@@ -89,6 +93,7 @@ impl Holder {
             branches: TaskTracker::new(),
             is_draining: AtomicBool::new(false),
             last_client: AtomicU64::new(0),
+            warnings: Mutex::default(),
         };
         Ok((holder, listener))
     }

@@ -98,6 +98,13 @@ pub(crate) const MAX_SELECTS: usize = 32;
 /// may use the held session.
 pub(crate) const READER_IDLE: Duration = Duration::from_millis(50);
 
+/// How long a local transaction that has only locked can be idle before that. It is longer, because
+/// such a transaction often goes on to write, and the other connection may need its locks.
+pub(crate) const LOCKER_IDLE: Duration = Duration::from_millis(500);
+
+/// How often a connection looks whether another one of its XID has given up a lock.
+pub(crate) const CLAIM_POLL: Duration = Duration::from_millis(5);
+
 /// How long a peer's connection stays open without a held session. It has a database session too.
 pub(crate) const PEER_IDLE: Duration = Duration::from_secs(5);
 

@@ -152,7 +152,7 @@ impl<'a> Relay<'a> {
         let error = self.relay().await.err();
         let lost = self.pipes.is_server_gone().then(sqlstate::server_lost);
         self.session.note_end(error.as_ref().or(lost.as_ref()));
-        self.doom_after_losses().await;
+        self.act_on_losses().await;
         if let Some(error) = error {
             if error.code() != codes::ADMIN_SHUTDOWN {
                 tracing::warn!(%error, "closed a client's connection");
@@ -171,7 +171,7 @@ impl<'a> Relay<'a> {
         let mut xid = None;
         loop {
             self.session.advance()?;
-            self.doom_after_losses().await;
+            self.act_on_losses().await;
             if let Some(branch) = self.session.commit_wanted() {
                 let scope = Scope::Global(branch.xid);
                 Box::pin(self.commit(scope, branch.has_changes, branch.is_reported)).await?;
@@ -204,10 +204,18 @@ impl<'a> Relay<'a> {
         }
     }
 
-    async fn doom_after_losses(&mut self) {
-        for loss in self.session.take_losses().into_iter().filter(loss::dooms) {
-            let branches = self.shared.branches();
+    async fn act_on_losses(&mut self) {
+        for loss in self
+            .session
+            .take_losses()
+            .into_iter()
+            .filter_map(loss::judge)
+        {
+            let (branches, repeats) = (self.shared.branches(), &self.shared.clients.repeats);
             Box::pin(async move {
+                if repeats.add(&loss, branches.block_commit(loss.xid)).await {
+                    return;
+                }
                 let never = std::pin::pin!(std::future::pending());
                 let mut local = branches.local(proxied::Scope::Global(loss.xid), None, never);
                 local.doom(loss.why).await;
@@ -286,7 +294,12 @@ impl<'a> Relay<'a> {
             Err(ref error) => {
                 tracing::info!(xid, code = error.code(), %error, "a local transaction did not commit")
             }
-            Ok(()) if commits => tracing::debug!(xid, "committed a local transaction"),
+            Ok(()) if commits => {
+                tracing::debug!(xid, "committed a local transaction");
+                if let Some((xid, written)) = scope.xid().zip(self.session.committed_targets()) {
+                    shared.clients.repeats.note_commit(xid, written);
+                }
+            }
             Ok(()) => {}
         }
         self.session.end_commit(result);

@@ -11,7 +11,7 @@ use accede_rm_agent::{
     },
 };
 
-use crate::monitoring::Commit;
+use crate::{loss, monitoring::Commit};
 
 /// Pairs of advice in the agent's error messages, which names the Rust API, and the equivalent
 /// advice for users of the proxy.
@@ -149,10 +149,18 @@ pub(crate) fn for_client(error: &Error) -> ErrorResponse {
     ErrorResponse::new(code, &with_proxy_advice(error.to_string()))
 }
 
+/// The coordinator's words for a transaction that has rolled back.
+const ROLLED_BACK: &str = "is already decided: it rolls back";
+const AFTER_FAILED_WRITE: &str = ". If an earlier write has failed, ACCEDE_CHECKS=all has caused the \
+    rollback; catch that error around a savepoint, or set ACCEDE_CHECKS=warn";
+
 /// Rewrites an agent's error message to name the proxy's flags instead of the Rust API.
 #[must_use]
 pub fn with_proxy_advice(message: String) -> String {
-    let message = with_trigger_flag(&message).unwrap_or(message);
+    let mut message = with_trigger_flag(&message).unwrap_or(message);
+    if loss::has_all_checks() && message.contains(ROLLED_BACK) {
+        message += AFTER_FAILED_WRITE;
+    }
     let replace = |message: String, (api, flag): &(&str, &str)| message.replace(api, flag);
     ADVICE_REPLACEMENTS.iter().fold(message, replace)
 }

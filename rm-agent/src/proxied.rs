@@ -12,6 +12,7 @@ pub use crate::at::postgres::{
 pub use crate::store::postgres::proxied::{
     Connection, Duplicate, Local, Mode, Proxied, Request, Scope,
 };
+pub use crate::store::transaction::commit_block::CommitBlock;
 
 /// Branches that the proxy keeps open on sessions of its own until the global commit.
 pub mod held {

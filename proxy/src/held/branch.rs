@@ -184,7 +184,11 @@ impl Task<'_> {
     async fn end(&mut self, branch: HeldBranch, order: Order) -> &'static str {
         let holding = self.holding;
         holding.update(|state| state.is_ending = true);
-        let session = timeout(COMMIT_WAIT, holding.session.lock()).await;
+        let session = timeout(COMMIT_WAIT, holding.unused_session()).await;
+        let unused = session.as_ref().ok().and_then(|session| session.as_ref());
+        if let Some(why) = unused.and_then(Branch::loss) {
+            holding.doom(why, false);
+        }
         if session.is_err() {
             let why = "a local transaction that had written or locked was still open at the global commit, \
                        so the global transaction rolls back; commit it first";

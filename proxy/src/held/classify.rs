@@ -48,6 +48,9 @@ pub fn split(bytes: &Bytes, reads_wait: bool) -> Vec<Part> {
         if reads_wait && only_queries && is_bounded {
             sql.query = query::read(statement.tokens(), &text[span.clone()]);
         }
+        if sql.effects.locks_rows && sql.access < Access::Write && is_bounded {
+            sql.locking = query::locking(statement.tokens(), &text[span.clone()]);
+        }
         let like = share(sql, &mut recent);
         parts.push(Part { span, like });
     };

@@ -9,10 +9,16 @@ use std::{
 use accede_proto::Xid;
 use accede_proxy_wire::{ErrorResponse, codes, held::Branch};
 use bytes::Bytes;
-use tokio::sync::{Mutex, OwnedMutexGuard, watch};
+use tokio::{
+    sync::{Mutex, MutexGuard, OwnedMutexGuard, watch},
+    time::sleep,
+};
 
 use super::link::Link;
-use crate::{limits::KEPT_BYTES, pipe::release_if_large};
+use crate::{
+    limits::{CLAIM_POLL, KEPT_BYTES},
+    pipe::release_if_large,
+};
 
 pub(super) struct Holding {
     pub(super) xid: Xid,
@@ -113,6 +119,18 @@ impl Holding {
             _ => None,
         })
         .await
+    }
+
+    /// Waits until no local transaction that has written or locked is open.
+    pub(super) async fn unused_session(&self) -> MutexGuard<'_, Option<Branch<Link>>> {
+        loop {
+            let session = self.session.lock().await;
+            if !session.as_ref().is_some_and(Branch::is_claimed) {
+                return session;
+            }
+            drop(session);
+            sleep(CLAIM_POLL).await;
+        }
     }
 
     /// Takes the turn if it is free.

@@ -3,7 +3,7 @@
 use std::{
     future::{pending, poll_fn},
     pin::Pin,
-    sync::{Arc, atomic::Ordering},
+    sync::{Arc, Weak, atomic::Ordering},
     task::Poll,
     time::{Duration, Instant},
 };
@@ -11,7 +11,7 @@ use std::{
 use accede_proto::Xid;
 use accede_proxy_wire::{
     ErrorResponse, codes,
-    held::{Catalog, Entry, Event, Host, Kind, Part, Pipe, Undecided, Wait},
+    held::{Catalog, Claim, Entry, Event, Host, Kind, Part, Pipe, Undecided, Wait},
     loss::Loss,
 };
 use accede_rm_agent::proxied::held::Deadlock;
@@ -28,7 +28,10 @@ use crate::{
     Shared,
     cancel::Cancelable,
     clock,
-    limits::{CONNECT_TIMEOUT, LOCK_WAIT_GRACE, PEER_IDLE, READER_IDLE, REPORT_WAIT},
+    limits::{
+        CLAIM_POLL, CONNECT_TIMEOUT, LOCK_WAIT_GRACE, LOCKER_IDLE, PEER_IDLE, READER_IDLE,
+        REPORT_WAIT,
+    },
     loss,
 };
 
@@ -143,8 +146,13 @@ async fn canceled(cancelable: Option<&Cancelable<'_>>) {
     }
 }
 
+fn canceled_wait() -> ErrorResponse {
+    let message = "the statement was canceled while it waited for the held session";
+    ErrorResponse::new(codes::QUERY_CANCELED, message)
+}
+
 /// Waits until the connection that has the turn must react to the others of its XID.
-async fn interruption(holding: Option<&Holding>, may_yield: bool) -> Event {
+async fn interruption(holding: Option<&Holding>, wait: Wait) -> Event {
     let Some(holding) = holding else {
         return pending().await;
     };
@@ -152,13 +160,18 @@ async fn interruption(holding: Option<&Holding>, may_yield: bool) -> Event {
         holding
             .until(|state| (state.waiters > 0).then_some(()))
             .await;
-        sleep(READER_IDLE).await;
+        let idle = if wait.has_locks {
+            LOCKER_IDLE
+        } else {
+            READER_IDLE
+        };
+        sleep(idle).await;
     };
     tokio::select! {
         biased;
         (error, _) = holding.failure() => Event::RolledBack(error),
-        () = holding.until(|state| state.is_ending.then_some(())), if may_yield => Event::Wanted,
-        () = wanted, if may_yield => Event::Wanted,
+        () = holding.until(|state| state.is_ending.then_some(())), if wait.may_yield => Event::Wanted,
+        () = wanted, if wait.may_yield => Event::Wanted,
     }
 }
 
@@ -277,7 +290,7 @@ impl Host for ClientHost<'_> {
         let overdue = lock_timeout(shared, self.holder, backend);
         let event = tokio::select! {
             biased;
-            event = interruption(holding, wait.may_yield) => return event,
+            event = interruption(holding, wait) => return event,
             () = canceled(self.cancelable.as_ref()) => Event::Io,
             result = io => return match result {
                 Ok(()) => Event::Io,
@@ -310,15 +323,44 @@ impl Host for ClientHost<'_> {
         let entry = tokio::select! {
             biased;
             entry = self.find_session(xid, only_reads) => entry?,
-            () = canceled(self.cancelable.as_ref()) => {
-                let message = "the statement was canceled while it waited for the held session";
-                return Err(ErrorResponse::new(codes::QUERY_CANCELED, message));
-            }
+            () = canceled(self.cancelable.as_ref()) => return Err(canceled_wait()),
         };
         if let Entry::Held(turn) = &entry {
             self.holding = Some(Arc::clone(&turn.holding));
         }
         Ok(entry)
+    }
+
+    async fn await_release(&mut self, claim: Weak<Claim>) -> Result<(), ErrorResponse> {
+        let lock_wait = self.holder.config.lock_wait;
+        let holding = self.holding.as_ref().expect("a claim is seen with a turn");
+        let released = async {
+            while claim.strong_count() > 0 {
+                sleep(CLAIM_POLL).await;
+            }
+        };
+        tokio::select! {
+            (error, _) = holding.failure() => Err(error),
+            () = canceled(self.cancelable.as_ref()) => Err(canceled_wait()),
+            waited = timeout(lock_wait, released) => waited.map_err(|_| {
+                let message = format!(
+                    "another connection of the global transaction {} has kept a lock that this \
+                     statement may need for {lock_wait:?}; use that connection, or commit it first",
+                    holding.xid
+                );
+                ErrorResponse::new(codes::LOCK_NOT_AVAILABLE, &message)
+            }),
+        }
+    }
+
+    fn warn_once(&self, warning: &'static str) {
+        if self.holder.warnings.lock().insert(warning) {
+            let xid = self
+                .holding
+                .as_ref()
+                .map(|it| tracing::field::display(it.xid));
+            tracing::warn!(xid, "{warning}. This is logged only once");
+        }
     }
 
     fn requires_xid(&self) -> bool {
@@ -338,7 +380,7 @@ impl Host for ClientHost<'_> {
     }
 
     fn report_loss(&mut self, loss: Loss) {
-        if loss::dooms(&loss)
+        if let Some(loss) = loss::judge(loss)
             && let Ok(holding) = self.holder.holding(self.shared, loss.xid, self.id)
         {
             holding.doom(&loss.why, false);

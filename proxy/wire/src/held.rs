@@ -10,6 +10,7 @@
 
 mod branch;
 mod catalog;
+mod claim;
 mod connection;
 mod host;
 mod locks;
@@ -21,8 +22,9 @@ mod sql;
 pub use accede_proto::effects::{Advisory, Argument, Effects, Set};
 pub use branch::{Branch, CLEAN_UP, Options};
 pub use catalog::Catalog;
+pub use claim::Claim;
 pub use connection::Connection;
 pub use host::{Entry, Event, Host, Wait};
-pub use probe::{Query, Select, Undecided, undecided_query};
+pub use probe::{Locking, Query, Select, Undecided, undecided_query};
 pub use server::{Pipe, Server};
 pub use sql::{Access, Cursor, Isolation, Kind, Modes, Part, Sql};

@@ -28,6 +28,7 @@ mod session;
 pub mod startup;
 mod state;
 mod statement;
+pub mod target;
 
 pub use doubt::{Doubt, Search};
 pub use error::ErrorResponse;

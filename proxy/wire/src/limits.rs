@@ -48,8 +48,12 @@ pub(crate) const MAX_COMMANDS: usize = 100;
 /// `SAVEPOINT accede`, whose prepared statement is reused.
 pub(crate) const COMMAND_BYTES: usize = 32;
 
-/// How much of a statement's text its label covers at most.
-pub(crate) const LABELED_BYTES: usize = 96;
+/// How much of a write is searched for the name of its table.
+pub(crate) const TARGET_BYTES: usize = 4096;
+
+/// How many locks a local transaction can have, and still let the other connections of its XID use
+/// the held session.
+pub(crate) const MAX_CLAIMED_LOCKS: usize = 1000;
 
 /// The error for a statement above [`MAX_STATEMENT_BYTES`].
 #[must_use]

@@ -3,16 +3,19 @@
 //!
 //! | The local transaction | The loss |
 //! |---|---|
-//! | has written, and its COMMIT fails, or its connection to the database | is certain |
+//! | has written, and its COMMIT fails, or its connection to the database | is certain, but may be repeated |
+//! | has written, and its COMMIT has no known outcome, or follows a failure | is certain |
 //! | has written, and the client rolls it back after a failed statement | is suspected |
 //! | has a write that fails | is suspected |
 //! | meets a duplicate key in its first write, as `get_or_create` does | is none |
 //! | is rolled back to a savepoint after the failure | is none |
 //! | meets a conflict, after which clients repeat it | is none |
 
+use std::collections::VecDeque;
+
 use accede_proto::{Xid, checks::LOST_WRITES};
 
-use crate::{ErrorResponse, codes};
+use crate::{ErrorResponse, codes, target::Targets};
 
 /// Writes that a global transaction would commit without.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -23,6 +26,9 @@ pub struct Loss {
     pub why: String,
     /// If false, the client has seen the failure, and may have made up for it.
     pub is_certain: bool,
+    /// Present if the client knows of a certain loss, and can make up for it by writing these tables
+    /// again.
+    pub repeatable: Option<Targets>,
 }
 
 /// The kind of an error.
@@ -73,6 +79,7 @@ impl Failed {
             xid: self.xid,
             why: format!("{LOST_WRITES}{what} (error {})", self.code),
             is_certain,
+            repeatable: None,
         }
     }
 }
@@ -89,25 +96,53 @@ pub(crate) fn changes_rows(tag: &[u8]) -> Option<bool> {
 pub struct Writes {
     /// How many statements have changed rows.
     count: u64,
+    /// The tables that they have changed.
+    targets: Targets,
+    /// Those of them that were changed since the last rollback to a savepoint.
+    kept_targets: Targets,
+    expected_targets: VecDeque<u64>,
+    /// A function, or a later statement of the same text, has changed rows.
+    has_unknown_target: bool,
     /// The failure that no rollback to a savepoint has taken back.
     failed: Option<Failed>,
     is_committing: bool,
 }
 
 impl Writes {
-    /// Notes a statement that has changed rows.
-    pub fn note_change(&mut self) {
+    /// Notes a statement that has changed rows, with its [table](crate::target) if that is known.
+    pub fn note_change(&mut self, target: Option<u64>) {
         self.count += 1;
+        self.has_unknown_target |= target.is_none();
+        self.targets.extend(target);
+        self.kept_targets.extend(target);
+    }
+
+    /// Notes the table of a write whose command tag is still to come.
+    pub(crate) fn expect_target(&mut self, target: u64) {
+        self.expected_targets.push_back(target);
+    }
+
+    /// The tables whose changes a commit certainly keeps.
+    #[must_use]
+    pub fn kept_targets(&self) -> &Targets {
+        &self.kept_targets
     }
 
     /// Notes a command tag of PostgreSQL. `is_write` decides if the tag has no count of changed rows.
     pub(crate) fn note_tag(&mut self, tag: &[u8], is_write: bool) {
-        self.count += u64::from(changes_rows(tag).unwrap_or(is_write));
+        let Some(has_changed) = changes_rows(tag).or(is_write.then_some(true)) else {
+            return;
+        };
+        let target = self.expected_targets.pop_front();
+        if has_changed {
+            self.note_change(target);
+        }
     }
 
     /// Notes a rollback to a savepoint, with which the client handles a failure.
     pub fn note_recovery(&mut self) {
         self.failed = None;
+        self.kept_targets.clear();
     }
 
     /// Notes that the client has sent COMMIT, so that the next failure is that of the commit.
@@ -117,6 +152,7 @@ impl Writes {
 
     /// Notes an error. `is_final` says that no transaction stays open after it.
     pub fn fail(&mut self, failed: Failed, is_final: bool) -> Option<Loss> {
+        self.expected_targets.clear();
         let what = match failed.cause {
             Cause::Disconnect => Some("a local transaction lost its connection to the database"),
             Cause::Conflict => None,
@@ -130,8 +166,13 @@ impl Writes {
                 .then_some("the commit of a local transaction failed"),
         };
         if let Some(what) = what.filter(|_| self.has_written()) {
-            *self = Self::default();
-            return Some(failed.loss(what, true));
+            let lost = std::mem::take(self);
+            let may_have_committed = lost.is_committing && failed.cause == Cause::Disconnect;
+            let is_repeatable = !may_have_committed && !lost.has_unknown_target;
+            return Some(Loss {
+                repeatable: is_repeatable.then_some(lost.targets),
+                ..failed.loss(what, true)
+            });
         }
         let is_final = is_final || self.is_committing || failed.cause == Cause::Disconnect;
         // Later errors only say that the transaction has failed, but a conflict replaces a
@@ -193,7 +234,9 @@ impl Writes {
         Some(ErrorResponse::new(code, &message))
     }
 
-    pub(crate) fn has_written(&self) -> bool {
+    /// Whether any statement has changed rows.
+    #[must_use]
+    pub fn has_written(&self) -> bool {
         self.count > 0
     }
 }

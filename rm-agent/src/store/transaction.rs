@@ -5,6 +5,7 @@ pub(super) mod autocommit;
 pub(super) mod branch;
 pub(super) mod cascade;
 mod commit;
+pub(crate) mod commit_block;
 mod fence;
 pub(super) mod lock_check;
 mod messages;

@@ -144,8 +144,8 @@ pub(crate) enum HeldReads {
 pub(crate) enum HeldIsolation {
     /// Each local transaction runs at the level that it asks for.
     ReadCommitted,
-    /// Updating a row that has changed since the global transaction's first statement fails, and
-    /// FOR UPDATE is refused. Prefer --reads wait.
+    /// Updating a row that has changed since the global transaction's first statement fails, as
+    /// does locking one that another has locked since. Prefer --reads wait.
     RepeatableRead,
 }
 

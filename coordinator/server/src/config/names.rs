@@ -3,12 +3,13 @@
 use super::{Place, SETTINGS, Setting, VARIABLE_PREFIX, secrets};
 
 /// Environment variables that start with `ACCEDE_` but are not among the daemon's settings.
-const OF_COMMANDS: [&str; 6] = [
+const OF_COMMANDS: [&str; 7] = [
     "ACCEDE_CHECKS",
     "ACCEDE_COORDINATOR",
     "ACCEDE_CONFIG",
     "ACCEDE_LOCK",
     "ACCEDE_LOCK_TOKEN",
+    "ACCEDE_POOL_GATE",
     "ACCEDE_SAFETY",
 ];
 /// The maximum edit distance at which an unknown name counts as a misspelled setting. Short names

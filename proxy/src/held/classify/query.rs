@@ -4,7 +4,7 @@
 
 use std::ops::Range;
 
-use accede_proxy_wire::held::{Query, Select};
+use accede_proxy_wire::held::{Locking, Query, Select};
 use accede_rm_agent::proxied::{Token, Tokens};
 
 use super::span_of;
@@ -28,6 +28,35 @@ pub(super) fn read(tokens: Tokens<'_>, text: &str) -> Option<Query> {
     (!selects.is_empty()).then(|| Query {
         span: span_of(tokens.0, text),
         selects,
+    })
+}
+
+/// Reads a SELECT whose only locking clause is its own. `text` is the statement's.
+pub(super) fn locking(tokens: Tokens<'_>, text: &str) -> Option<Locking> {
+    let start = keyword(tokens, "select").filter(|_| tokens.is(0, "select with"))?;
+    let clause_start = keyword(tokens, "for")?;
+    let is_clause = |at: &usize| tokens.is(*at, "for") && tokens.is(at + 1, "update share no key");
+    if (0..tokens.0.len()).filter(is_clause).count() != 1 {
+        return None;
+    }
+    let mut select = select(Tokens(&tokens.0[..clause_start]), start, text)?;
+    let (clause, _) = split_at(tokens.from(clause_start), "limit offset fetch");
+    if let Some(of) = clause.find("of") {
+        let is_listed = |alias: &str| {
+            let mut listed = clause.0[of + 1..].iter();
+            listed.any(|name| name.text().eq_ignore_ascii_case(alias))
+        };
+        select
+            .tables
+            .retain(|(_, alias)| is_listed(&text[alias.clone()]));
+    }
+    let waits = !clause.is(clause.0.len() - 1, "nowait locked");
+    (!select.tables.is_empty()).then(|| Locking {
+        span: span_of(tokens.0, text),
+        columns_end: select.columns.end,
+        has_columns: !tokens.is(start + 1, "from"),
+        nowait_at: waits.then(|| span_of(clause.0, text).end),
+        tables: select.tables,
     })
 }
 

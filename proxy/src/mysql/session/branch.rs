@@ -5,6 +5,7 @@ use accede_proxy_wire::{
     Scope,
     loss::Writes,
     mysql::{Error, answer::Correction, status},
+    target::{self, Targets},
 };
 use accede_rm_agent::proxied::mysql::{Parameter, ROLLBACK, Work};
 
@@ -211,8 +212,12 @@ impl Session<'_> {
                 .await;
         }
         let answer = ran?;
-        if self.has_written() && piece.kind != Kind::Savepoint {
-            self.writes.note_change();
+        let target = (piece.kind == Kind::Write && answer.affected_rows > 0)
+            .then(|| target::of(sql.as_bytes()));
+        if !is_open {
+            self.note_committed(&Targets::from_iter(target));
+        } else if self.has_written() && (target.is_some() || !self.writes.has_written()) {
+            self.writes.note_change(target);
         }
         let pipe = &mut self.lender.as_mut().expect("`lend` was called").pipe;
         let correction = Correction {
@@ -276,7 +281,10 @@ impl Session<'_> {
         let committed = lend!(self, loan => loan.commit());
         self.count_commit(&committed);
         match committed {
-            Ok(()) => self.writes = Writes::default(),
+            Ok(()) => {
+                let writes = std::mem::take(&mut self.writes);
+                self.note_committed(writes.kept_targets());
+            }
             Err(Failure::Statement(_)) => self.roll_back().await?,
             Err(_) => {}
         }

@@ -3,8 +3,9 @@
 use accede_proxy_wire::{
     loss::{Cause, Failed, Loss, Writes},
     mysql::Error,
+    target::Targets,
 };
-use accede_rm_agent::proxied::mysql::Loan;
+use accede_rm_agent::proxied::{CommitBlock, mysql::Loan};
 
 use super::Session;
 use crate::{loss, mysql::failure::Failure};
@@ -53,11 +54,21 @@ impl Session<'_> {
         self.judge(|writes| writes.fail(failed, is_final)).await;
     }
 
+    /// Notes a commit, which may make up for lost writes.
+    pub(super) fn note_committed(&self, written: &Targets) {
+        if let Some(xid) = self.scope.xid() {
+            self.shared.clients.repeats.note_commit(xid, written);
+        }
+    }
+
     /// Updates the local transaction's writes, and acts on the loss that this shows.
     pub(super) async fn judge(&mut self, update: impl FnOnce(&mut Writes) -> Option<Loss>) {
-        let loss = update(&mut self.writes).filter(loss::dooms);
+        let loss = update(&mut self.writes).and_then(loss::judge);
         if let (Some(loss), Some(pool)) = (loss, &self.pool) {
-            Box::pin(Loan::doom(pool, loss.xid, loss.why)).await;
+            let repeats = &self.shared.clients.repeats;
+            if !Box::pin(repeats.add(&loss, CommitBlock::register(pool, loss.xid))).await {
+                Box::pin(Loan::doom(pool, loss.xid, loss.why)).await;
+            }
         }
     }
 }

@@ -6,8 +6,8 @@ use std::{
     time::{Duration, Instant},
 };
 
-use super::{Isolation, Server, locks};
-use crate::{ErrorResponse, codes};
+use super::{Claim, Isolation, Server, locks};
+use crate::{ErrorResponse, codes, target::Targets};
 
 /// Removes what a client has set. RESET ALL leaves out the two roles.
 pub(super) const RESET: [&str; 3] = ["RESET SESSION AUTHORIZATION", "RESET ROLE", "RESET ALL"];
@@ -27,6 +27,8 @@ pub struct Options {
     pub reads_wait: bool,
     /// How long they do so.
     pub lock_wait: Duration,
+    /// The proxy has `ACCEDE_CHECKS=all`.
+    pub has_all_checks: bool,
     /// The settings that are copied between sessions, although no statement names them.
     pub copied_settings: Vec<String>,
     /// An SQL condition that the transaction has written or locked rows.
@@ -65,6 +67,14 @@ pub struct Branch<L> {
     pub(super) emptied_tables: BTreeSet<String>,
     /// Alive while a connection holds advisory locks for its session.
     pub(super) locker: Weak<()>,
+    /// Each is alive while its local transaction is open.
+    pub(super) claims: Vec<Weak<Claim>>,
+    /// A local transaction has rolled back since BEGIN, wholly or to a savepoint.
+    pub(super) has_rolled_back: bool,
+    /// The tables whose lost writes have not been repeated, each with the reason for a rollback.
+    pub(super) lost_writes: BTreeMap<u64, String>,
+    /// The tables to which a local transaction has written `now()`.
+    pub(super) timed_tables: Targets,
 }
 
 impl<L> Branch<L> {
@@ -86,12 +96,26 @@ impl<L> Branch<L> {
             temporary_tables: BTreeMap::new(),
             emptied_tables: BTreeSet::new(),
             locker: Weak::new(),
+            claims: Vec::new(),
+            has_rolled_back: false,
+            lost_writes: BTreeMap::new(),
+            timed_tables: Targets::new(),
         }
     }
 
     /// Whether a local transaction is open. The session must not be used for anything else then.
     pub fn is_in_use(&self) -> bool {
         self.is_in_use
+    }
+
+    /// Whether a local transaction that has locked is open, although it has given up its turn.
+    pub fn is_claimed(&self) -> bool {
+        self.claims.iter().any(|claim| claim.strong_count() > 0)
+    }
+
+    /// Why the transaction must not commit, if it has not repeated some lost writes.
+    pub fn loss(&self) -> Option<&str> {
+        self.lost_writes.values().next().map(String::as_str)
     }
 
     /// Whether the finished local transactions have left anything that only this session sees.

@@ -2,7 +2,7 @@
 
 use std::collections::{HashMap, HashSet};
 
-use super::Effects;
+use super::{Effects, Sql, sql::mentions};
 
 /// What is known about the database.
 #[derive(Debug, Default)]
@@ -25,8 +25,16 @@ pub struct Catalog {
 }
 
 impl Catalog {
+    /// Whether this part of a statement can run a second time without any effect.
+    pub(super) fn may_repeat(&self, sql: &Sql, part: &[u8]) -> bool {
+        let functions = sql.calls.iter().filter(|name| self.may_have_effects(name));
+        !functions
+            .chain(&self.volatile_views)
+            .any(|name| mentions(part, name))
+    }
+
     /// Whether a function may have effects even in a read-only transaction.
-    pub(super) fn may_have_effects(&self, name: &str) -> bool {
+    fn may_have_effects(&self, name: &str) -> bool {
         let is_declared_wrongly = |effects: &Effects| {
             effects.takes.or(effects.releases).is_some()
                 || effects.remote.is_some()

@@ -2,6 +2,7 @@
 
 mod batch;
 mod checks;
+mod claims;
 mod commit;
 mod control;
 mod exchange;
@@ -13,6 +14,7 @@ mod output;
 mod place;
 mod reads;
 mod responses;
+mod row_locks;
 mod state;
 mod suspend;
 mod work;

@@ -1,11 +1,15 @@
 //! Everything that a connection needs from the outside: sockets, time, and the held sessions.
 
-use std::{ops::DerefMut, sync::Arc, time::Instant};
+use std::{
+    ops::DerefMut,
+    sync::{Arc, Weak},
+    time::Instant,
+};
 
 use accede_proto::Xid;
 use bytes::Bytes;
 
-use super::{Branch, Catalog, Part, Pipe, Server, Undecided};
+use super::{Branch, Catalog, Claim, Part, Pipe, Server, Undecided};
 use crate::{ErrorResponse, loss::Loss};
 
 /// The surroundings of one client's [`Connection`](super::Connection).
@@ -58,6 +62,15 @@ pub trait Host: Send {
         only_reads: bool,
     ) -> impl Future<Output = Result<Entry<Self>, ErrorResponse>> + Send;
 
+    /// Waits until another connection of the last [`enter`](Self::enter)'s XID has ended its claim.
+    fn await_release(
+        &mut self,
+        claim: Weak<Claim>,
+    ) -> impl Future<Output = Result<(), ErrorResponse>> + Send;
+
+    /// Logs a warning about the XID of the last [`enter`](Self::enter), unless it was logged before.
+    fn warn_once(&self, _warning: &'static str) {}
+
     /// Whether this proxy still holds an open session for the XID.
     fn holds(&self, xid: Xid) -> bool;
 
@@ -95,6 +108,8 @@ pub struct Wait {
     pub is_busy: bool,
     /// The connection could give up its turn, so [`Event::Wanted`] may occur.
     pub may_yield: bool,
+    /// The local transaction has locks, so it yields only after a longer pause.
+    pub has_locks: bool,
     /// Closing the connection would interrupt nothing, so [`Event::Stopping`] may occur.
     pub is_idle: bool,
 }

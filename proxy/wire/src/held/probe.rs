@@ -13,7 +13,7 @@ use std::{
 
 use accede_proto::Xid;
 
-use super::{Catalog, Options, Sql, settings::literal, sql::mentions};
+use super::{Catalog, Options, Sql, settings::literal};
 
 /// The undecided global transactions that have written each table, by the table's name.
 pub type Undecided = HashMap<String, BTreeSet<Xid>>;
@@ -42,6 +42,52 @@ pub struct Select {
     pub needs_one_row: bool,
     /// The name of each table in FROM, and the word by which its columns are qualified.
     pub tables: Vec<(String, Range<usize>)>,
+}
+
+/// A SELECT that ends in a locking clause. All positions are offsets in its statement's text.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Locking {
+    /// The whole query.
+    pub span: Range<usize>,
+    /// The end of the last result column, or else of the word SELECT.
+    pub columns_end: usize,
+    /// There are result columns.
+    pub has_columns: bool,
+    /// Where NOWAIT would stand, unless the clause has that or SKIP LOCKED.
+    pub nowait_at: Option<usize>,
+    /// The locked tables, as in [`Select::tables`].
+    pub tables: Vec<(String, Range<usize>)>,
+}
+
+impl Locking {
+    /// The query that takes the same locks, and counts the rows' recent lockers.
+    pub(super) fn probe(&self, sql: &Sql, adds_nowait: bool, counts_rollbacks: bool) -> Vec<u8> {
+        // A row that its locker has updated keeps that lock in its new version.
+        let mark = |(_, alias): &(String, Range<usize>)| {
+            let alias = &sql.text[alias.clone()];
+            [b"NULLIF(", alias, b".xmax, ", alias, b".xmin)"].concat()
+        };
+        let marks = Vec::from_iter(self.tables.iter().map(mark)).join(&b',');
+        let nowait_at = self.nowait_at.filter(|_| adds_nowait);
+        let clause_end = nowait_at.unwrap_or(self.span.end);
+        let (before, after) = include_str!("probe/lockers.sql")
+            .split_once("{query}")
+            .expect("the file has this placeholder");
+        let after = after.replace("{counts_rollbacks}", &counts_rollbacks.to_string());
+        [
+            before.as_bytes(),
+            &sql.text[self.span.start..self.columns_end],
+            if self.has_columns { b", " } else { b" " },
+            b"ARRAY[",
+            &marks,
+            b"] AS accede_marks ",
+            &sql.text[self.columns_end..clause_end],
+            if nowait_at.is_some() { b" NOWAIT" } else { b"" },
+            &sql.text[clause_end..self.span.end],
+            after.as_bytes(),
+        ]
+        .concat()
+    }
 }
 
 impl Query {
@@ -93,15 +139,6 @@ impl Query {
         let alone = [b" SELECT", &column[..], source, limit.as_bytes()].concat();
         // A WITH query may have the name of the table that it reads.
         let in_context = (!with.is_empty()).then(|| [with, &alone].concat());
-        let is_repeatable = |search: &Vec<u8>| {
-            let functions = sql
-                .calls
-                .iter()
-                .filter(|name| catalog.may_have_effects(name));
-            !functions
-                .chain(&catalog.volatile_views)
-                .any(|name| mentions(search, name))
-        };
         // The server never runs an unused WITH query, but takes the parameters' types from it.
         let probe = |search: Vec<u8>| {
             [
@@ -117,7 +154,7 @@ impl Query {
             .into_iter()
             .chain(in_context)
             .chain([alone])
-            .filter(is_repeatable)
+            .filter(|search| catalog.may_repeat(sql, search))
             .map(probe)
             .collect()
     }
@@ -159,10 +196,11 @@ pub fn undecided_query(options: &Options) -> String {
 }
 
 /// The statement that waits until none of `writers` locks one of the `rows` that probes have found.
+/// With `may_extend`, a longer `lock_timeout` of the session replaces the limit.
 pub(super) fn wait(
     rows: &str,
     writers: &BTreeSet<Xid>,
-    limit: Duration,
+    (limit, may_extend): (Duration, bool),
     options: &Options,
 ) -> String {
     let writers: Vec<_> = writers.iter().map(Xid::to_string).collect();
@@ -171,6 +209,7 @@ pub(super) fn wait(
         rows = literal(rows.as_bytes()),
         writers = writers.join(","),
         limit_ms = limit.as_millis(),
+        may_extend = may_extend,
         locks = locks(options),
     )
 }

@@ -4,7 +4,7 @@ use std::{ops::Range, sync::Arc};
 
 use bytes::Bytes;
 
-use super::{Effects, Query, Set};
+use super::{Effects, Locking, Query, Set};
 use crate::{ErrorResponse, Scope};
 
 /// One of the statements in a client's text.
@@ -63,6 +63,8 @@ pub struct Sql {
     pub cursor: Option<Cursor>,
     /// What the statement reads, if reads wait for undecided writers.
     pub query: Option<Query>,
+    /// What the statement locks, if it is a SELECT whose text shows that.
+    pub locking: Option<Locking>,
 }
 
 impl Sql {

@@ -4,14 +4,13 @@ use super::{
     Lock, Rest, Session, Status,
     begin::{self, Begin},
     commit::Trigger,
-    shortcut,
 };
 use crate::{
     ErrorResponse, Rules, Scope, Search, Statement, codes, guard, limits,
     message::{Header, damaged, frontend::*, string},
     names::{Change, Space},
     queue::{Effect, Owner, ends_with_ready},
-    state,
+    state, target,
 };
 
 /// What to do with a message from the client.
@@ -174,7 +173,7 @@ impl<R: Rules> Session<R> {
         };
         let label = match &statement {
             Statement::LabeledWrite(label) => Some(*label),
-            Statement::Search(search) => Some(shortcut::label(search.sql())),
+            Statement::Search(search) => Some(target::of(search.sql())),
             _ => None,
         };
         let statement = match statement {
@@ -254,6 +253,9 @@ impl<R: Rules> Session<R> {
         self.send_answered_begin(tag);
         let transaction = &mut self.transaction;
         transaction.label = transaction.label.max(label);
+        if let Some(target) = label.filter(|_| runs && statement.is_write()) {
+            transaction.writes.expect_target(target);
+        }
         transaction.is_unforeseeable |=
             runs && matches!(statement, Statement::RollbackTo | Statement::Lock(_));
         let is_replaced = statement == Statement::ShowState && matches!(tag, QUERY | PARSE);
@@ -361,7 +363,7 @@ impl<R: Rules> Session<R> {
         match self.rules.classify(sql) {
             Statement::Read if !self.relays_reads() => Statement::Work,
             Statement::Begin => begin::classify(sql),
-            Statement::Write => Statement::LabeledWrite(shortcut::label(sql)),
+            Statement::Write => Statement::LabeledWrite(target::of(sql)),
             statement => with_text(statement, text),
         }
     }

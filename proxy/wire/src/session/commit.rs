@@ -31,7 +31,7 @@ pub(super) enum Trigger {
 /// A commit in progress. The client's next message waits for its end.
 #[derive(Debug)]
 pub(super) struct Commit {
-    trigger: Trigger,
+    pub(super) trigger: Trigger,
     /// Whether `commit_wanted` or `check_wanted` has already returned this commit.
     is_taken: bool,
     /// The branch to commit, or `None` for a transaction without an XID.

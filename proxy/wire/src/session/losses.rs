@@ -6,6 +6,7 @@ use crate::{
     loss::{Cause, Failed, Loss},
     message::{Header, frontend, string},
     queue::Owner,
+    target::Targets,
 };
 
 impl<R: Rules> Session<R> {
@@ -14,10 +15,19 @@ impl<R: Rules> Session<R> {
         std::mem::take(&mut self.losses)
     }
 
+    /// The tables that the transaction which is being committed has written.
+    pub fn committed_targets(&self) -> Option<&Targets> {
+        Some(self.commit.as_ref()?.writes.kept_targets())
+    }
+
     /// Ends the open transaction with the connection. Without an error, the client has left.
     pub fn note_end(&mut self, error: Option<&ErrorResponse>) {
         if let Some(commit) = self.commit.take() {
+            let is_commit = commit.trigger != Trigger::Doubts;
             self.transaction.writes = commit.writes;
+            if is_commit {
+                self.transaction.writes.note_commit();
+            }
         }
         // After a Terminate, the server may be the first to close its end.
         if let Some(error) = error.filter(|_| !self.has_terminated) {

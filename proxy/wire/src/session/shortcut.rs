@@ -9,12 +9,9 @@
 //! | the check | a rollback to the savepoint, and the usual commit |
 //! | anything else | the commit has failed |
 
-use std::hash::{DefaultHasher, Hasher as _};
-
 use super::{Session, Status, commit::Trigger};
 use crate::{
     Doubt, ErrorResponse, Rules, Scope, Search, Statement, codes,
-    limits::LABELED_BYTES,
     message::Header,
     queue::{Effect, Owner},
 };
@@ -33,18 +30,6 @@ enum Progress {
     Sent,
     Refused,
     Failed(ErrorResponse),
-}
-
-/// Hashes the start of a write, which usually has its table and none of its values.
-pub(super) fn label(sql: &[u8]) -> u64 {
-    let head = &sql[..sql.len().min(LABELED_BYTES)];
-    let mut hasher = DefaultHasher::new();
-    hasher.write(
-        head.split(|byte| b"('=<>".contains(byte))
-            .next()
-            .unwrap_or(head),
-    );
-    hasher.finish()
 }
 
 impl<R: Rules> Session<R> {

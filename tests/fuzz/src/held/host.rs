@@ -3,7 +3,7 @@
 use std::{
     future::poll_fn,
     ops::{Deref, DerefMut},
-    sync::{Arc, LazyLock, Mutex},
+    sync::{Arc, LazyLock, Mutex, Weak},
     task::Poll,
     time::Instant,
 };
@@ -11,7 +11,7 @@ use std::{
 use accede_proto::Xid;
 use accede_proxy_wire::{
     ErrorResponse, codes,
-    held::{Branch, Catalog, Entry, Event, Host, Part, Pipe, Server, Undecided, Wait},
+    held::{Branch, Catalog, Claim, Entry, Event, Host, Part, Pipe, Server, Undecided, Wait},
     loss::Loss,
 };
 use bytes::{Bytes, BytesMut};
@@ -212,6 +212,10 @@ impl<'a> Host for ModelHost<'a> {
             .waiters
             .remove(&self.client);
         entry
+    }
+
+    async fn await_release(&mut self, _: Weak<Claim>) -> Result<(), ErrorResponse> {
+        Err(ErrorResponse::new(codes::LOCK_NOT_AVAILABLE, "claimed"))
     }
 
     fn holds(&self, xid: Xid) -> bool {

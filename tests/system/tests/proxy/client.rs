@@ -209,12 +209,16 @@ impl Client {
         }
     }
 
-    /// Whether nothing arrives for this long. It consumes nothing.
+    /// Whether nothing but a ParseComplete arrives for this long. It consumes nothing.
     pub(crate) async fn is_silent_for(&mut self, time: Duration) -> bool {
-        self.input.is_empty()
-            && timeout(time, self.stream.read_buf(&mut self.input))
-                .await
-                .is_err()
+        while matches!(&self.input[..], [] | [backend::PARSE_COMPLETE, 0, 0, 0, 4]) {
+            match timeout(time, self.stream.read_buf(&mut self.input)).await {
+                Ok(Ok(1..)) => {}
+                Ok(_) => return false,
+                Err(_) => return true,
+            }
+        }
+        false
     }
 
     fn record(&mut self, tag: u8, body: &[u8]) {

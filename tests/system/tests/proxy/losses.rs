@@ -58,9 +58,11 @@ const CONFLICT: &str = "DO $$ BEGIN RAISE serialization_failure; END $$";
 const LONG_ERROR: &str = "SELECT repeat('x', 100000)::int";
 const TAKE_IN_QUERY: &str = "WITH taken AS (UPDATE stock SET count = 7 WHERE product = 3) SELECT 1";
 const FAILS_AT_COMMIT: &str = "INSERT INTO stock VALUES (21, 0)";
+const OTHER_TABLE: &str = "INSERT INTO event VALUES (nextval('ids'), 1)";
 const DISCONNECT: &str = "SELECT pg_terminate_backend(pg_backend_pid())";
 
 const DEFERRED: &str = "
+CREATE SEQUENCE ids START 100;
 CREATE FUNCTION refuse() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RAISE check_violation; END';
 CREATE CONSTRAINT TRIGGER refuse AFTER INSERT ON stock INITIALLY DEFERRED
     FOR EACH ROW WHEN (NEW.product = 21) EXECUTE FUNCTION refuse()";
@@ -81,6 +83,12 @@ const ON_POSTGRES: &[Case] = &[
     (&["BEGIN", TAKE, CONFLICT, "ROLLBACK", TAKE], "UPDATE 1", Commits),
     (&["BEGIN", BAD_READ, "COMMIT"], "ROLLBACK", Commits),
     (&["BEGIN", FAILS_AT_COMMIT, "COMMIT"], "23514", RollsBack),
+    (&["BEGIN", FAILS_AT_COMMIT, "COMMIT", "INSERT INTO stock VALUES (nextval('ids'), 0)"], "", RollsBackWithChecks),
+    (&["BEGIN", FAILS_AT_COMMIT, "COMMIT", "BEGIN", TAKE, "ROLLBACK", OTHER_TABLE], "", RollsBack),
+    (&["BEGIN", OTHER_TABLE, FAILS_AT_COMMIT, "COMMIT", "BEGIN", TAKE, OTHER_TABLE, "COMMIT"], "", RollsBackWithChecks),
+    (&["BEGIN", FAILS_AT_COMMIT, "COMMIT", "UPDATE stock SET count = 1 WHERE false"], "", RollsBack),
+    (&["BEGIN", FAILS_AT_COMMIT, "COMMIT", "BEGIN", "SAVEPOINT a", TAKE, "ROLLBACK TO a", "COMMIT"], "", RollsBack),
+    (&["BEGIN", "INSERT INTO event VALUES (99, 1); INSERT INTO stock VALUES (21, 0)", "COMMIT", OTHER_TABLE], "", RollsBack),
     (&[FAILS_AT_COMMIT], "23514", RollsBackWithChecks),
 ];
 
@@ -98,6 +106,24 @@ async fn play(f: &Fixture, proxy: &Proxy, case: &Case, is_extended: bool) -> Res
     verdict.check(f, xid).await
 }
 
+/// The application reconnects, and writes again. A held session ends with its connection.
+async fn repeat_after_disconnect(f: &Fixture, proxy: &Proxy, is_held: bool) -> Result<()> {
+    let xid = f.begin().await?;
+    let mut client = proxy.client_in(xid).await?;
+    client.ok(&["BEGIN", TAKE]).await?;
+    client.run(DISCONNECT).await?;
+    let mut client = proxy.client_in(xid).await?;
+    let answer = client.run(TAKE).await?;
+    if is_held {
+        return RollsBack.check(f, xid).await;
+    }
+    match f.checks {
+        "" => ensure!(answer.contains("UPDATE 1"), "{answer}"),
+        _ => ensure!(client.error.contains("ACCEDE_CHECKS=warn"), "{answer}"),
+    }
+    RollsBackWithChecks.check(f, xid).await
+}
+
 #[tokio::test]
 async fn lost_writes_prevent_the_global_commit_in_every_mode() -> Result<()> {
     for mode in ["at", "held", "xa"] {
@@ -111,7 +137,9 @@ async fn lost_writes_prevent_the_global_commit_in_every_mode() -> Result<()> {
                 let played = play(&f, &proxy, case, !checks.is_empty()).await;
                 played.with_context(|| format!("{mode}, {checks:?}: {:?}", case.0))?;
             }
-            let warnings = proxy.process.output().matches("ACCEDE_CHECKS=all").count();
+            let repeated = repeat_after_disconnect(&f, &proxy, mode == "held");
+            repeated.await.context(mode)?;
+            let warnings = proxy.process.output().matches("catches this error").count();
             assert_eq!(warnings, usize::from(checks.is_empty()));
         }
     }

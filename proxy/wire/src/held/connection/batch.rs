@@ -53,6 +53,16 @@ pub(super) enum Pipeline {
     Flushed,
 }
 
+/// What has become of a NOWAIT that the proxy has added to a probe.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum Nowait {
+    #[default]
+    Absent,
+    Added,
+    /// A row was locked, which is not the client's error.
+    Refused,
+}
+
 #[derive(Debug, Default)]
 pub(super) struct Batch {
     pub(super) phase: Phase,
@@ -72,6 +82,7 @@ pub(super) struct Batch {
     pub(super) row: Vec<String>,
     /// The result of the last probe.
     pub(super) probed: Option<String>,
+    pub(super) nowait: Nowait,
     /// A command tag that the client gets only if the proxy's statements behind it succeed.
     pub(super) withheld: Option<BytesMut>,
 }

@@ -38,8 +38,8 @@ impl<H: Host> Connection<'_, H> {
             Scope::Plain | Scope::Local => None,
             Scope::Closed => Some(ErrorResponse::new(
                 codes::READ_ONLY_TRANSACTION,
-                "the request has responded, so its global transaction accepts no more writes; \
-                 write before the response, or mark the write as ordinary",
+                "the request has responded, and its global transaction has rolled back or is still \
+                 undecided; write before the response, or after the global commit",
             )),
             Scope::Global(xid) => Some(ErrorResponse::new(
                 codes::TRANSACTION_ROLLBACK,
@@ -203,7 +203,6 @@ impl<H: Host> Connection<'_, H> {
         let level = branch.begun.map(|(_, level)| level).unwrap_or_default();
         let is_safe = match sql.effects.takes {
             _ if level == Isolation::ReadCommitted => true,
-            _ if sql.effects.locks_rows && wanted == Isolation::ReadCommitted => false,
             // The next local transaction gets a new snapshot.
             Some(Advisory::LockSession) if is_alone => {
                 !branch.has_work && branch.held_cursors.is_empty()

@@ -22,6 +22,10 @@ const CHECK_CONSTRAINTS: &str = "SET CONSTRAINTS ALL IMMEDIATE";
 const DEFER_CONSTRAINTS: &str = "SET CONSTRAINTS ALL DEFERRED";
 const CLOSE_CURSORS: &str = "CLOSE ALL";
 
+const EQUAL_TIMES: &str = "two local transactions have written now() to one table, and got the same \
+    time, because it stands still in a held session; use clock_timestamp() if the order of the rows \
+    matters";
+
 /// Takes back what `SET CONSTRAINTS ALL DEFERRED` does to constraints that begin as immediate.
 const RESTORE_IMMEDIATE: &str = "DO $$ DECLARE names text; BEGIN
     SELECT string_agg(DISTINCT format('%s.%I', connamespace::regnamespace, conname), ',') INTO names
@@ -51,6 +55,14 @@ impl<H: Host> Connection<'_, H> {
             // After a lock, the next local transaction needs a new snapshot.
             branch.has_committed = self.local.effects.takes != Some(Advisory::LockSession);
             branch.has_work |= self.local.has_work;
+            let written = self.local.writes.kept_targets();
+            branch
+                .lost_writes
+                .retain(|table, _| !written.contains(table));
+            if !branch.timed_tables.is_disjoint(&self.local.timed_tables) {
+                self.host.warn_once(EQUAL_TIMES);
+            }
+            branch.timed_tables.append(&mut self.local.timed_tables);
             let is_unchanged =
                 self.local.access <= Access::Read && !self.local.has_changed_settings;
             branch.server.settings = is_unchanged.then_some(self.settings.version);

@@ -36,6 +36,7 @@ impl<H: Host> Connection<'_, H> {
                 && is_held
                 && local.status == Status::Open
                 && local.turn == Turn::Uncontested,
+            has_locks: !local.locks.is_empty(),
             is_idle: is_between_batches
                 && local.status == Status::Idle
                 && self.client.input.is_empty(),

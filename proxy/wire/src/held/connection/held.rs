@@ -42,6 +42,7 @@ impl<H: Host> Connection<'_, H> {
         if begins {
             turn.begun = Some((now, level));
             turn.has_committed = false;
+            turn.has_rolled_back = false;
             turn.server.settings = None;
         }
         let is_other_client = turn.server.client.replace(self.id) != Some(self.id);
@@ -215,9 +216,10 @@ impl<H: Host> Connection<'_, H> {
     /// Rolls back the local transaction. If that fails, the state of the session is unknown, so
     /// the global transaction rolls back.
     pub(super) async fn roll_back_on_held(&mut self) -> Step {
-        if self.servers.turn.is_none() {
+        let Some(turn) = &mut self.servers.turn else {
             return Ok(());
-        }
+        };
+        turn.has_rolled_back = true;
         let phase = std::mem::replace(&mut self.batch.phase, Phase::Housekeeping);
         let error = self.batch.error.take();
         self.send_command(ROLL_BACK, Effect::None);

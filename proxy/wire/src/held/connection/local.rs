@@ -2,11 +2,14 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
+use accede_proto::Xid;
+
 use super::Place;
 use crate::{
     ErrorResponse,
-    held::{Access, Effects, Kind, Modes, Sql, settings::Values},
+    held::{Access, Claim, Effects, Kind, Modes, Sql, claim::Lock, settings::Values},
     loss::Writes,
+    target::Targets,
 };
 
 /// The transaction status, as in ReadyForQuery.
@@ -56,6 +59,14 @@ pub(super) struct Local {
     /// The transaction has state that could not be restored after a suspension.
     pub(super) is_pinned: bool,
     pub(super) turn: Turn,
+    /// What the statements on a held session have locked.
+    pub(super) locks: Vec<Lock>,
+    /// Present once the transaction has stepped aside with locks, under this XID.
+    pub(super) claim: Option<(Xid, Arc<Claim>)>,
+    /// A statement on a held session may have written, which the server cannot tell from a row lock.
+    pub(super) may_have_written: bool,
+    /// The tables to which the statements on a held session have written `now()`.
+    pub(super) timed_tables: Targets,
     /// The transaction has done something that its commit keeps.
     pub(super) has_work: bool,
     /// A statement on a held session may have written to the outbox, which has a deferred trigger.
@@ -111,6 +122,10 @@ impl Local {
     pub(super) fn savepoint(&self, name: &str) -> Option<usize> {
         let is_named = |sql: &Arc<Sql>| matches!(&sql.kind, Kind::Savepoint(own) if own == name);
         self.savepoints.iter().rposition(is_named)
+    }
+
+    pub(super) fn has_row_locks(&self) -> bool {
+        self.locks.iter().any(|lock| matches!(lock, Lock::Rows(_)))
     }
 
     /// Records an error, which aborts a transaction block.

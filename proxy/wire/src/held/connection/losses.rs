@@ -3,14 +3,22 @@
 use super::{Connection, Place, local::Status, output::Owner};
 use crate::{
     ErrorResponse,
-    held::{Host, Sql},
+    held::{Access, Host, Sql},
     loss::{Cause, Failed, Loss, Writes, changes_rows},
+    target,
 };
 
 impl<H: Host> Connection<'_, H> {
     /// Notes a client's statement that has ended with this command tag.
     pub(super) fn note_success(&mut self, sql: &Sql, tag: &[u8]) {
         if self.servers.branch().is_some() {
+            if sql.is_write() {
+                let target = target::of(&sql.text);
+                self.local.writes.expect_target(target);
+                if sql.effects.reads_start_time && sql.access == Access::Write {
+                    self.local.timed_tables.insert(target);
+                }
+            }
             self.local.writes.note_tag(tag, sql.is_write());
             self.local.has_work |= changes_rows(tag) == Some(true);
         }
@@ -37,8 +45,17 @@ impl<H: Host> Connection<'_, H> {
 
     /// Updates the local transaction's writes, and reports the loss that this shows.
     pub(super) fn judge(&mut self, update: impl FnOnce(&mut Writes) -> Option<Loss>) {
-        if let Some(loss) = update(&mut self.local.writes) {
-            self.host.report_loss(loss);
+        let Some(loss) = update(&mut self.local.writes) else {
+            return;
+        };
+        let repeatable = loss.repeatable.as_ref();
+        let repeatable = repeatable.filter(|_| !self.options.has_all_checks);
+        match repeatable.zip(self.servers.branch()) {
+            Some((tables, branch)) => {
+                let lost = tables.iter().map(|table| (*table, loss.why.clone()));
+                branch.lost_writes.extend(lost);
+            }
+            None => self.host.report_loss(loss),
         }
     }
 }

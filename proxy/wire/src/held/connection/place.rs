@@ -19,6 +19,12 @@ use crate::{
 pub(super) const READ_ONLY: &str =
     "SELECT pg_catalog.set_config('transaction_read_only', 'on', true)";
 
+fn cannot_move() -> ErrorResponse {
+    let message = "this local transaction has written, locked or taken a snapshot under another \
+                   XID, or none; begin and commit the local transaction inside the global one";
+    ErrorResponse::new(codes::FEATURE_NOT_SUPPORTED, message)
+}
+
 impl<H: Host> Connection<'_, H> {
     /// Whether the client has no XID, and its local transaction is one of its own session.
     pub(super) fn is_plain(&self) -> bool {
@@ -56,6 +62,9 @@ impl<H: Host> Connection<'_, H> {
         }
         if let Some(error) = &self.local.lost {
             return Err(error.clone().into());
+        }
+        if matches!(self.local.claim, Some((claimed, _)) if Some(claimed) != xid) {
+            return Err(cannot_move().into());
         }
         if self.local.place.is_some_and(|place| place != Place::Own) {
             self.leave().await?;
@@ -129,9 +138,7 @@ impl<H: Host> Connection<'_, H> {
         if self.local.place.is_none() || self.suspend().await? {
             return Ok(());
         }
-        let message = "this local transaction has written, locked or taken a snapshot under another \
-                       XID, or none; begin and commit the local transaction inside the global one";
-        Err(ErrorResponse::new(codes::FEATURE_NOT_SUPPORTED, message).into())
+        Err(cannot_move().into())
     }
 
     async fn leave_own(&mut self) -> Step {

@@ -25,6 +25,15 @@ pub(super) struct Read<'a> {
     pub(super) only_reads: bool,
 }
 
+/// What a probe may do.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Probing {
+    /// It can change nothing.
+    Reads,
+    /// It keeps its row locks.
+    Locks,
+}
+
 impl<H: Host> Connection<'_, H> {
     /// The statement's query, if it may have to wait.
     pub(super) fn waiting_query<'s>(&self, sql: &'s Sql) -> Option<&'s Query> {
@@ -62,7 +71,8 @@ impl<H: Host> Connection<'_, H> {
                 break;
             }
             let left = deadline.saturating_duration_since(self.host.now());
-            self.wait(&probe::wait(&rows, &writers, left, self.options))
+            let limit = (left, self.scope == Scope::Local);
+            self.wait(&probe::wait(&rows, &writers, limit, self.options))
                 .await?;
             // After a writer has ended, the read may find other rows. Newer writers are left out,
             // or a busy row could never be read.
@@ -88,7 +98,7 @@ impl<H: Host> Connection<'_, H> {
         let (catalog, mut rows) = (self.host.catalog(), Vec::new());
         for select in &query.selects {
             for probe in query.probes(select, read.sql, undecided, &catalog) {
-                if let Some(found) = self.run_probe(&probe, read).await? {
+                if let Some(found) = self.run_probe(&probe, read, Probing::Reads).await? {
                     rows.extend((!found.is_empty()).then_some(found));
                     break;
                 }
@@ -97,8 +107,13 @@ impl<H: Host> Connection<'_, H> {
         Ok(rows.join(" "))
     }
 
-    /// Runs a probe so that it can change nothing. Returns `None` if the server rejects it.
-    async fn run_probe(&mut self, probe: &[u8], read: Read<'_>) -> Step<Option<String>> {
+    /// Runs a probe with a statement's parameters. Returns `None` if the server rejects it.
+    pub(super) async fn run_probe(
+        &mut self,
+        probe: &[u8],
+        read: Read<'_>,
+        probing: Probing,
+    ) -> Step<Option<String>> {
         let local = &self.local;
         let is_outside_block =
             self.servers.current == Place::Own && local.status == Status::Idle && !local.is_wrapped;
@@ -113,7 +128,9 @@ impl<H: Host> Connection<'_, H> {
             self.send_command("SAVEPOINT \"accede probe\"", Effect::None);
         }
         self.batch.probed = None;
-        self.send_command(READ_ONLY, Effect::None);
+        if probing == Probing::Reads {
+            self.send_command(READ_ONLY, Effect::None);
+        }
         self.send_parse(
             (NAME, Parsed::Unknown),
             (probe, read.types),
@@ -137,7 +154,9 @@ impl<H: Host> Connection<'_, H> {
         self.send(SYNC, &[], Owner::Nobody, Effect::None);
         self.settle().await?;
         if needs_savepoint {
-            self.send_command("ROLLBACK TO \"accede probe\"", Effect::None);
+            if probing == Probing::Reads || self.batch.probed.is_none() {
+                self.send_command("ROLLBACK TO \"accede probe\"", Effect::None);
+            }
             self.send_command("RELEASE \"accede probe\"", Effect::None);
         }
         Ok(self.batch.probed.take())

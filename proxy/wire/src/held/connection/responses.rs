@@ -6,6 +6,7 @@ use bytes::BytesMut;
 
 use super::{
     Connection, Place, Step,
+    batch::Nowait,
     local::{Local, Status},
     output::{Effect, Owner, Sent},
 };
@@ -24,7 +25,8 @@ use crate::{
 };
 
 /// The errors with which the server interrupts a statement.
-const ENDS_OF_WAITS: [&str; 3] = [
+const ENDS_OF_WAITS: [&str; 4] = [
+    codes::SERIALIZATION_FAILURE,
     codes::QUERY_CANCELED,
     codes::LOCK_NOT_AVAILABLE,
     codes::DEADLOCK_DETECTED,
@@ -148,6 +150,7 @@ impl<H: Host> Connection<'_, H> {
             self.settings.note(&Change::new(set, &[]));
         }
         if let Some(branch) = self.servers.branch() {
+            branch.has_rolled_back |= matches!(sql.kind, Kind::RollbackTo(_));
             let tables = &mut branch.temporary_tables;
             tables.retain(|name, _| sql.kind != Kind::Drop || !mentions(&sql.text, name));
             tables.extend(
@@ -240,6 +243,12 @@ impl<H: Host> Connection<'_, H> {
         let is_query = failed.is_some_and(|sent| ends_with_ready(sent.tag));
         match failed.map(|sent| sent.owner.clone()) {
             Some(Owner::Nobody) => {}
+            Some(Owner::Probe)
+                if self.batch.nowait == Nowait::Added
+                    && error.code() == codes::LOCK_NOT_AVAILABLE =>
+            {
+                self.batch.nowait = Nowait::Refused;
+            }
             Some(Owner::Probe) if !ENDS_OF_WAITS.contains(&error.code()) => {}
             _ if self.batch.has_lock_timeout && error.code() == codes::QUERY_CANCELED => {
                 let message = "the statement has waited for a lock for all of the proxy's \

@@ -14,11 +14,20 @@ use crate::held::{
     settings::{self, Values},
 };
 
+/// What a suspension does about the locks of a local transaction.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Locks {
+    /// They prevent it, because the transaction may continue elsewhere.
+    Prevent,
+    /// They stay in the held session, where the transaction will continue.
+    Claimed,
+}
+
 impl<H: Host> Connection<'_, H> {
     /// Gives the turn to another connection, if the local transaction can be suspended.
     pub(super) async fn yield_turn(&mut self) -> Step {
         self.local.turn = Turn::Kept;
-        match self.suspend().await {
+        match self.step_aside().await {
             Err(Stop::Skip) => self.leave_held().await?,
             suspended => drop(suspended?),
         }
@@ -27,10 +36,15 @@ impl<H: Host> Connection<'_, H> {
 
     /// Ends the local transaction on its server and returns true, if it can be suspended.
     pub(super) async fn suspend(&mut self) -> Step<bool> {
+        self.suspend_with(Locks::Prevent).await
+    }
+
+    pub(super) async fn suspend_with(&mut self, locks: Locks) -> Step<bool> {
         let (local, catalog) = (&self.local, self.host.catalog());
         let has_snapshot =
             local.access > Access::None && self.isolation() > Isolation::ReadCommitted;
-        if local.is_pinned || local.has_work || has_snapshot {
+        let may_hide_write = local.has_row_locks() && local.may_have_written;
+        if local.is_pinned || local.has_work || has_snapshot || may_hide_write {
             return Ok(false);
         }
         // These would become permanent with a COMMIT, although the client may yet roll back.
@@ -43,6 +57,10 @@ impl<H: Host> Connection<'_, H> {
                 .filter(|name| settings::is_copied(name))
                 .cloned(),
         );
+        // The rollback that takes such settings back would release the locks.
+        if !local.locks.is_empty() && (locks == Locks::Prevent || !tentative.is_empty()) {
+            return Ok(false);
+        }
         let by_functions = catalog
             .all
             .local_settings
@@ -61,7 +79,7 @@ impl<H: Host> Connection<'_, H> {
             self.send_own(format!(
                 "{}{comma} {}",
                 settings::read(&names),
-                self.has_state_column()
+                self.has_state_column(locks)
             ));
             self.settle().await?;
             if self
@@ -143,15 +161,17 @@ impl<H: Host> Connection<'_, H> {
 
     /// A column that says whether the local transaction has written, holds a lock that excludes
     /// others, or has a cursor or a snapshot.
-    fn has_state_column(&self) -> String {
+    fn has_state_column(&self, locks: Locks) -> String {
         // On a held session, the first transaction id is that of the earlier local transactions.
         let earlier = u8::from(self.servers.current != Place::Own);
         // On the client's own session, locks that it took for the session are not at stake.
-        let counts_advisory = earlier == 1 || self.locks.own == 0;
+        let counts_advisory = locks == Locks::Prevent && (earlier == 1 || self.locks.own == 0);
+        // A row lock takes a transaction id, as a write does.
+        let counts_ids = !self.local.has_row_locks();
         // The proxy may not know yet which level is the default there.
         let has_snapshot = earlier == 0 && self.local.access > Access::None;
         format!(
-            "(SELECT count(*) FILTER (WHERE locktype = 'transactionid') > {earlier} \
+            "(SELECT count(*) FILTER (WHERE locktype = 'transactionid' AND {counts_ids}) > {earlier} \
                OR count(*) FILTER (WHERE locktype = 'advisory' AND {counts_advisory} AND NOT ({}) \
                  OR locktype = 'relation' AND (mode NOT IN ('AccessShareLock', 'RowShareLock', 'RowExclusiveLock') \
                    OR mode = 'RowExclusiveLock' AND relation IN (SELECT ftrelid FROM pg_catalog.pg_foreign_table))) > 0 \

@@ -15,7 +15,7 @@ use crate::{
         settings::{self, Change, Values},
         sql::mentions,
     },
-    message::frontend::EXECUTE,
+    message::{self, frontend::EXECUTE},
 };
 
 /// A statement with its parameters.
@@ -56,17 +56,32 @@ impl<H: Host> Connection<'_, H> {
             return Err(refusal.clone().into());
         }
         let only_reads = is_unnamed && sql.access == Access::Read;
+        let read = Read {
+            sql,
+            types,
+            parameters,
+            only_reads,
+        };
         if let Some(query) = self.waiting_query(sql) {
-            let read = Read {
-                sql,
-                types,
-                parameters,
-                only_reads,
-            };
             Box::pin(self.await_writers(query, read)).await?;
         }
         self.enter(only_reads).await?;
-        let run = self.admit(self.with_calls(&inner), parameters)?;
+        let full = self.with_calls(&inner);
+        // The values of an EXECUTE are in its own text.
+        let values = match sql.kind {
+            Kind::Execute(_) => &sql.text,
+            _ => message::parameter_values(parameters).unwrap_or_default(),
+        };
+        if self.excluding_claim(&full, values).is_some() {
+            Box::pin(self.await_claims(&full, values)).await?;
+        }
+        if self.locks_with_old_snapshot(&full) {
+            Box::pin(self.check_lockers(read)).await?;
+        }
+        let run = self.admit(full, parameters)?;
+        if self.servers.branch().is_some() {
+            self.note_locks(&run.sql, values);
+        }
         if let Kind::Prepare(name, _) | Kind::Execute(name) | Kind::Deallocate(Some(name)) =
             &sql.kind
         {
@@ -117,11 +132,12 @@ impl<H: Host> Connection<'_, H> {
                 self.settings.note(change);
             }
         }
+        let can_claim = self.servers.branch().is_some() && sql.locking.is_some();
         let (local, effects) = (&mut self.local, &sql.effects);
         local.access = local.access.max(sql.access);
         local.effects.add(effects);
         // A row that an earlier local transaction has locked is locked again without any trace.
-        local.is_pinned |= effects.locks_rows || effects.notifies;
+        local.is_pinned |= effects.locks_rows && !can_claim || effects.notifies;
         let mut unlocks = false;
         if let Some(branch) = self.servers.branch() {
             // Pools release all locks whenever they take a connection back, even if it has none.

@@ -1,6 +1,7 @@
 -- Each block that locks rows ends by raising AC001, which releases them.
 DO $$ DECLARE
-  deadline timestamptz := clock_timestamp() + interval '{limit_ms} ms';
+  deadline timestamptz := clock_timestamp()
+    + greatest(interval '{limit_ms} ms', CASE WHEN {may_extend} THEN current_setting('lock_timeout')::interval END);
   awaited text[] := '{{{writers}}}';
   home regclass;
   places tid[];
@@ -41,7 +42,7 @@ BEGIN
       IF left_ms <= 0 THEN
         RAISE lock_not_available USING
           MESSAGE = format('accede: a read of %s has waited for the global transaction %s for all of --lock-wait', home, writers),
-          HINT = 'See accede tx why. If that is the transaction of this request, read under its XID.';
+          HINT = 'See accede tx why. If that is the transaction of this request, read under its XID. A worker in local waits longer with a higher lock_timeout.';
       END IF;
 
       -- A wait for the row's lock lets deadlocks be found. It is short, because the lock may turn out

@@ -14,7 +14,7 @@ use crate::{
     store::{
         phase_two::finish::BranchKey,
         postgres::{AtPool, connection::XaSession, xa::write_fence},
-        transaction::{branch::left, outcome::Outcome},
+        transaction::{branch::left, commit_block::CommitBlock, outcome::Outcome},
         xa::name::of_branch,
     },
 };
@@ -64,6 +64,11 @@ impl Proxied {
             true => self.pool.xa_known().fence_table(&self.pool).await.map(drop),
             false => self.check().await,
         }
+    }
+
+    /// See [`CommitBlock::register`].
+    pub async fn block_commit(&self, xid: Xid) -> Option<CommitBlock> {
+        CommitBlock::register(&self.pool, xid).await
     }
 
     /// Registers the transaction's branch in this database, unless it has one. Later callers get

@@ -165,3 +165,17 @@ async fn guide_table_of_modes_matches_held_and_at() -> Result<()> {
     assert_generated("docs/guides/choosing-a-mode.md", "modes", &table, test);
     Ok(())
 }
+
+#[tokio::test]
+async fn equal_times_in_one_table_cause_a_warning() -> Result<()> {
+    const STAMP: &str = "UPDATE stock SET count = extract(year FROM now())";
+    let f = crate::fixture::Fixture::new().await?;
+    let proxy = f.proxy(&["--mode", "held"]).await?;
+    let has_warned = || proxy.process.output().contains("clock_timestamp()");
+    let mut client = proxy.client_in(f.begin().await?).await?;
+    client.ok(&["BEGIN", STAMP, STAMP, "COMMIT"]).await?;
+    assert!(!has_warned());
+    client.ok(&[STAMP]).await?;
+    assert!(has_warned());
+    Ok(())
+}

@@ -103,6 +103,7 @@ impl Bench {
         committed: Option<&String>,
     ) -> Result<()> {
         let before = self.s.direct.value(TABLES).await?;
+        let has_failed = answers.iter().any(|answer| answer.contains("error 2350"));
         let (mut clients, mut answers) = (Vec::new(), answers.iter());
         for number in 0..program.connections {
             let proxy = if number == RELAYED {
@@ -124,7 +125,7 @@ impl Bench {
                     found == *expected,
                     "{connection}: {request:?}\n  directly: {expected}\n  held:     {found}\n  last error: {error}"
                 );
-                // A local commit that fails on a deferred constraint dooms the transaction.
+                // A local commit that fails on a deferred constraint may doom the transaction.
                 let may_be_doomed = found.contains("error 2350") && found.contains("idle [");
                 if may_be_doomed && client.run("SELECT").await?.contains("error 40000") {
                     return Ok(false);
@@ -137,14 +138,17 @@ impl Bench {
             client.set(xid).await?;
         }
         let is_accepted = play(&mut clients, &program.inside).await?;
-        let expected = committed.filter(|_| is_accepted);
-        match expected {
-            Some(_) => ensure!(
-                self.s.f.commit(xid).await? == Status::Committed,
-                "{:?}",
-                self.s.f.outcome(xid).await?
-            ),
-            None => self.s.f.roll_back(xid).await?,
+        let mut expected = committed.filter(|_| is_accepted);
+        if expected.is_none() {
+            self.s.f.roll_back(xid).await?;
+        } else if self.s.f.commit(xid).await? != Status::Committed {
+            // Unless the program has repeated that commit's writes, the global commit fails.
+            let reason = self.s.f.outcome(xid).await?.reason.unwrap_or_default();
+            ensure!(
+                has_failed && reason.detail.contains("(error 2350"),
+                "{reason:?}"
+            );
+            expected = None;
         }
         let (expected, found) = (
             expected.unwrap_or(&before),

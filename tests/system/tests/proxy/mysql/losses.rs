@@ -37,15 +37,21 @@ async fn caught_failure_of_a_write_prevents_the_global_commit_with_all_checks() 
 }
 
 #[tokio::test]
-async fn failed_commit_or_killed_session_prevents_the_global_commit() -> Result<()> {
+async fn failed_commit_or_killed_session_prevents_the_global_commit_until_it_is_repeated()
+-> Result<()> {
     let f = Fixture::new(&["--lock-wait", "4s"]).await?;
-    let xid = f.begin().await?;
-    let mut client = f.client_in(xid).await?;
-    let id = client.value("SELECT CONNECTION_ID()").await?;
-    client.ok(&["BEGIN", TAKE]).await?;
-    f.direct().await?.run(&format!("KILL {id}")).await?;
-    while client.read().await.is_ok() {}
-    Verdict::RollsBack.check(&f, xid).await?;
+    for verdict in [Verdict::RollsBack, Verdict::Commits] {
+        let xid = f.begin().await?;
+        let mut client = f.client_in(xid).await?;
+        let id = client.value("SELECT CONNECTION_ID()").await?;
+        client.ok(&["BEGIN", TAKE]).await?;
+        f.direct().await?.run(&format!("KILL {id}")).await?;
+        while client.read().await.is_ok() {}
+        if verdict == Verdict::Commits {
+            f.client_in(xid).await?.ok(&[TAKE]).await?;
+        }
+        verdict.check(&f, xid).await?;
+    }
 
     f.undecided().await?;
     let xid = f.begin().await?;

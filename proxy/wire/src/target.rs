@@ -1,0 +1,89 @@
+//! Tells the writes to one table from those to another, by the start of their text.
+
+use std::{
+    collections::BTreeSet,
+    hash::{DefaultHasher, Hasher as _},
+};
+
+use crate::limits::TARGET_BYTES;
+
+const VERBS: [&str; 5] = ["insert", "update", "delete", "merge", "replace"];
+const BEFORE_TABLE: [&str; 5] = ["into", "from", "only", "ignore", "low_priority"];
+
+/// The tables of a local transaction's writes, each as [`of`] gives it.
+pub type Targets = BTreeSet<u64>;
+
+/// Hashes the table that a statement writes, and whether it deletes. If it shows no table, as a CALL
+/// does, this hashes the text before its first value.
+#[must_use]
+pub fn of(sql: &[u8]) -> u64 {
+    let sql = without_comments(sql);
+    let head = &sql[..sql.len().min(TARGET_BYTES)];
+    let before_values = || head.split(|byte| b"('=<>".contains(byte)).next();
+    let mut hasher = DefaultHasher::new();
+    let (deletes, name) = table(head).unwrap_or_else(|| (false, before_values().unwrap_or(head)));
+    hasher.write_u8(deletes.into());
+    for byte in name {
+        if !b"\"`".contains(byte) {
+            hasher.write_u8(byte.to_ascii_lowercase());
+        }
+    }
+    hasher.finish()
+}
+
+/// Removes the spaces and comments at the start of a text.
+pub(crate) fn without_comments(mut sql: &[u8]) -> &[u8] {
+    loop {
+        sql = sql.trim_ascii_start();
+        let end: &[u8] = match sql {
+            [b'/', b'*', ..] => b"*/",
+            [b'-', b'-', ..] => b"\n",
+            _ => return sql,
+        };
+        let Some(at) = sql.windows(end.len()).position(|part| part == end) else {
+            return sql;
+        };
+        sql = &sql[at + end.len()..];
+    }
+}
+
+/// Whether the first write is a DELETE, and the name of its table without the schema.
+fn table(sql: &[u8]) -> Option<(bool, &[u8])> {
+    let is_one_of = |word: &[u8], known: &[&str]| {
+        let mut known = known.iter();
+        known.any(|known| word.eq_ignore_ascii_case(known.as_bytes()))
+    };
+    let mut words = sql
+        .split(|byte| byte.is_ascii_whitespace() || b"();".contains(byte))
+        .filter(|word| !word.is_empty());
+    let mut verb = words.next()?;
+    if is_one_of(verb, &["with"]) {
+        verb = words.find(|word| is_one_of(word, &VERBS))?;
+    } else if !is_one_of(verb, &VERBS) {
+        return None;
+    }
+    let name = words.find(|word| !is_one_of(word, &BEFORE_TABLE))?;
+    let name = name.rsplit(|byte| *byte == b'.').next()?;
+    Some((is_one_of(verb, &["delete"]), name))
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn writes_have_the_same_target_only_if_they_write_the_same_table() {
+        let of = |sql: &str| super::of(sql.as_bytes());
+        let sale = of("INSERT INTO sale VALUES (1, 99)");
+        for same in [
+            "insert into \"sale\"(id) values (1)",
+            "/* update item */ -- delete\n UPDATE ONLY shop.sale SET coupon = NULL",
+            "REPLACE `shop`.`Sale` SET id = 1",
+            "WITH new AS (SELECT 1) MERGE INTO sale USING new ON true WHEN MATCHED THEN DELETE",
+        ] {
+            assert_eq!(of(same), sale, "{same}");
+        }
+        assert_ne!(of("INSERT INTO item SELECT * FROM sale"), sale);
+        assert_ne!(of("DELETE FROM sale"), sale);
+        assert_eq!(of("CALL sell(1)"), of("CALL sell(2)"));
+        assert_ne!(of("CALL sell(1)"), of("CALL refund(1)"));
+    }
+}
