@@ -36,3 +36,8 @@ def impatient(monkeypatch):
 @pytest.fixture
 def all_checks(monkeypatch):
     monkeypatch.setenv("ACCEDE_CHECKS", "all")
+
+
+@pytest.fixture
+def level(monkeypatch):
+    monkeypatch.setenv("ACCEDE_SAFETY", "1")

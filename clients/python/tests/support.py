@@ -273,6 +273,9 @@ def http_server(respond):
             self.end_headers()
             self.wfile.write(content)
 
+        def do_PUT(self):
+            self.do_POST()
+
         def log_message(self, *arguments):
             pass
 

@@ -150,7 +150,7 @@ def test_a_call_joins_and_its_failure_prevents_the_commit(call, kind, all_checks
 
 
 def test_the_checks_refuse_a_success_that_does_not_confirm_the_xid(call, all_checks, monkeypatch):
-    monkeypatch.setattr("accede.grpc._status.JOINED", "renamed")
+    monkeypatch.setattr("accede._headers.JOINED", "renamed")
     for kind, failing in [("unary_unary", pytest.raises), ("stream_stream", suppress)]:
         with (
             pytest.raises(accede.RolledBackError, match="without confirming"),

@@ -12,13 +12,13 @@ from support import DIRECT_URL, PROXY_URL, wait_for, wsgi_server
 EXAMPLES = Path(__file__).parents[3] / "coordinator/cli/examples"
 
 
-def test_a_booking_commits_or_rolls_back_in_both_services(monkeypatch, all_checks):
+def test_a_booking_commits_or_rolls_back_in_both_services(monkeypatch, level):
     with psycopg.connect(DIRECT_URL) as database:
         database.execute("SET ROLE app")
         for name in ("wallet", "booking"):
             database.execute((EXAMPLES / f"{name}.sql").read_text())
     subprocess.run([os.environ["ACCEDE_TEST_DAEMON"], "schema", "capture", DIRECT_URL], check=True)
-    monkeypatch.setenv("DATABASE_URL", f"{PROXY_URL}?options=-c%20accede.xid%3Drequired")
+    monkeypatch.setenv("DATABASE_URL", PROXY_URL)
     monkeypatch.setenv("no_proxy", "*")
     monkeypatch.syspath_prepend(EXAMPLES / "python")
     wallet, booking = map(importlib.import_module, ("wallet", "booking"))

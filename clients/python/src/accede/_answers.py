@@ -6,6 +6,7 @@ import json
 from collections.abc import Callable
 from typing import Any
 
+from ._checks import has_level
 from ._databases import has_hooked, only_database
 from ._errors import UsageError
 from ._hook import off_loop
@@ -57,8 +58,15 @@ class Answers:
 
 def choose(database: Any, is_async: bool, title: str) -> Answers | None:
     """Resolves the option `database`. Returns None if only the coordinator keeps results."""
-    if database is False or (database is None and not has_hooked()):
+    if database is False:
         return None
+    if database is None and not has_hooked():
+        if not has_level():
+            return None
+        raise UsageError(
+            f"{title} has a key, but no database to keep its results; hook one and pass it as "
+            "`database`, or pass database=False to keep them for minutes only"
+        )
     if database is None and (database := only_database()) is None:
         raise UsageError(
             f"{title} has a key, and this process has not hooked exactly one engine or pool; pass "

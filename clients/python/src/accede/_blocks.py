@@ -24,8 +24,8 @@ def local(function: Function) -> Function: ...
 def local(function: Function | None = None) -> Local | Function:
     """Marks writes that belong to no global transaction, for `with` or as a decorator.
 
-    They pass `accede.xid=required`, and wait for rows that an undecided transaction has changed.
-    An enclosing global transaction is suspended meanwhile.
+    They pass a proxy that requires a transaction, and wait for rows that an undecided one has
+    changed. An enclosing global transaction is suspended meanwhile.
     """
     return Local() if function is None else Local()(function)
 
@@ -61,7 +61,7 @@ def use_xid(xid: str | None) -> AbstractContextManager[None]:
 
     A block that becomes rollback-only has no response to report that with. At its end it rolls the
     transaction back, and raises RolledBackError unless it raises something else. A task that
-    outlives the block stays in the transaction until that is decided, unless ACCEDE_CHECKS=all.
+    outlives the block stays in the transaction until that is decided, unless the checks are on.
     """
     if xid is None:
         outer = current_scope()

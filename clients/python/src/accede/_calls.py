@@ -4,18 +4,22 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterator, Mapping
 from contextlib import contextmanager
+from contextvars import ContextVar
 from urllib.parse import urlsplit
 
 from ._checks import refuses
 from ._context import Scope, attempts, current_scope
 from ._errors import UsageError
-from ._headers import JOINED, ROLLBACK_ONLY, SAFE_METHODS, WRITTEN, values_of
+from ._headers import CALL, JOINED, ROLLBACK_ONLY, WRITTEN, may_write, values_of
 from ._response import may_start_early
 from ._work import Work
 
 _MARKED = "got the status {}, marked rollback-only"
 # These redirects ask for the same request elsewhere, so nothing was done.
 _NOT_HANDLED = (307, 308)
+
+running_call_id: ContextVar[str | None] = ContextVar("accede_call", default=None)
+"""The id of the call that a client is sending, for the requests of its redirects."""
 
 
 class Call(Work):
@@ -48,14 +52,22 @@ class Call(Work):
         # Only the type, because the message may have the URL's credentials or query.
         self.fail(f"failed with {type(error).__name__}")
 
-    def check_joined(self, confirmed: str) -> None:
-        if self._scope.xid in values_of(confirmed):
+    def check_joined(self, headers: Mapping[str, str], call_id: str | None) -> None:
+        if self._scope.xid not in values_of(headers.get(JOINED, "")):
+            problem = (
+                f"the call {self._name} succeeded without confirming transaction "
+                f"{self._scope.xid}, so its writes may survive a rollback; add the middleware to "
+                f"that service, let gateways pass x-accede-xid and {JOINED}, or make the call in "
+                "accede.local"
+            )
+        elif call_id and call_id not in values_of(headers.get(CALL, "")):
+            problem = (
+                f"the call {self._name} succeeded without confirming its {CALL}, so it may have "
+                "run twice; upgrade the called service's package, and let gateways pass the "
+                "x-accede- headers"
+            )
+        else:
             return
-        problem = (
-            f"the call {self._name} succeeded without confirming transaction {self._scope.xid}, "
-            "so its writes may survive a rollback; add the middleware to that service, let "
-            f"gateways pass x-accede-xid and {JOINED}, or make the call in accede.local"
-        )
         if refusal := refuses("unconfirmed call", problem):
             self._scope.roll_back_only(refusal)
             raise UsageError(refusal)
@@ -84,7 +96,7 @@ class HttpCall(Call):
     """A strict client's call. As a context manager, it ends the call."""
 
     def __init__(self, method: object, url: object, allow: Collection[int]) -> None:
-        self._may_write = _may_write(method)
+        self._may_write = may_write(method)
         super().__init__(_http_name(method, url), may_be_late=not self._may_write)
         self._allow, self._may_fail_late = allow, False
 
@@ -96,11 +108,11 @@ class HttpCall(Call):
         else:
             self.fail(f"got the status {status}")
 
-    def check_response(self, status: int, headers: Mapping[str, str]) -> None:
+    def check_response(self, status: int, headers: Mapping[str, str], call_id: str | None) -> None:
         """If this raises UsageError, the client must close the response."""
         self.check(status, headers)
         if self._may_write and status < 400 and status not in _NOT_HANDLED:
-            self.check_joined(headers.get(JOINED, ""))
+            self.check_joined(headers, call_id)
             self._may_fail_late = status != 204 and may_start_early(headers)
 
     def expect_body(self) -> Work:
@@ -142,23 +154,35 @@ def note_lenient_call(name: str) -> None:
 
 
 def note_lenient_request(method: object, url: object) -> None:
-    if attempts.get() and _may_write(method):
+    if attempts.get() and may_write(method):
         note_lenient_call(_http_name(method, url))
 
 
-def note_written(scope: Scope, written: str, may_write: bool = True) -> None:
+def note_written(scope: Scope, written: str, is_unsafe: bool = True) -> None:
     """Takes a call's header `x-accede-written`. What the call has written, its caller has too."""
     values = values_of(written)
-    if scope.xid and ("1" in values or (may_write and "0" not in values)):
+    if scope.xid and ("1" in values or (is_unsafe and "0" not in values)):
         scope.has_written = True
 
 
 def expect_response(method: object = "POST") -> Callable[[], None]:
     """Counts an unsafe call as a write. Call the result once `note_written` has its response."""
     scope, call = current_scope(), object()
-    if scope.xid and _may_write(method):
+    if scope.xid and may_write(method):
         scope.unanswered_calls.add(call)
     return lambda: scope.unanswered_calls.discard(call)
+
+
+@contextmanager
+def running_call(call_id: str | None) -> Iterator[None]:
+    outer = running_call_id.get()
+    running_call_id.set(call_id)
+    try:
+        yield
+    finally:
+        # An abandoned coroutine is closed in whichever task the garbage collector interrupts.
+        if running_call_id.get() is call_id:
+            running_call_id.set(outer)
 
 
 @contextmanager
@@ -173,8 +197,8 @@ def sending(method: object, url: object, strict: bool) -> Iterator[None]:
 
 def heed_marks(method: object, url: object, status: int, headers: Mapping[str, str]) -> None:
     """Passes on a called service's writes and its rollback-only, which no client may ignore."""
-    may_write = _may_write(method) and status not in _NOT_HANDLED
-    note_written(current_scope(), headers.get(WRITTEN, ""), may_write)
+    is_unsafe = may_write(method) and status not in _NOT_HANDLED
+    note_written(current_scope(), headers.get(WRITTEN, ""), is_unsafe)
     if ROLLBACK_ONLY in headers:
         _fail(current_scope(), _http_name(method, url), _MARKED.format(status))
 
@@ -182,10 +206,6 @@ def heed_marks(method: object, url: object, status: int, headers: Mapping[str, s
 def _fail(scope: Scope, name: str, how: str) -> None:
     if scope.xid and scope.rollback_reason is None:
         scope.roll_back_only(f"the call {name} {how}")
-
-
-def _may_write(method: object) -> bool:
-    return str(method).upper() not in SAFE_METHODS
 
 
 def _http_name(method: object, url: object) -> str:

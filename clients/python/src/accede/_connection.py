@@ -16,7 +16,7 @@ from ._enclosing import note_local_transaction
 from ._sql_errors import is_conflict, is_definite, is_refused_write
 from ._sql_text import is_one_select
 from ._waiting import in_thread
-from ._work import Work
+from ._work import Attempt, Work
 
 _QUESTION = "SHOW accede.state"
 _DIRECT_QUESTION = (
@@ -164,6 +164,7 @@ class Link:
             scope = inherited
         local.is_running = True
         local.statements += 1
+        local.attempts.update(attempts.get())
         local.only_statement = statement if local.statements == 1 else None
         # Before the setting is read: a scope that is finishing either sees this or refuses it.
         if not self.is_direct:
@@ -231,6 +232,8 @@ class LocalTransaction(Work):
         self.has_just_failed = False
         """Not every driver knows a failed transaction from an open one."""
         self.statements = 0
+        self.attempts: set[Attempt] = set()
+        """Those that have sent its statements. Its commit may be noticed outside them."""
         self.only_statement: object = None
         """Its text, while it consists of a single statement."""
         self.joined: str | None = None
@@ -252,6 +255,8 @@ class LocalTransaction(Work):
     def note_written(self, xid: str | None) -> None:
         for scope in self._scopes_in(xid):
             scope.has_written = True
+            for attempt in list(self.attempts):
+                attempt.has_written |= attempt.xid == xid
 
     def note_error(self, error: BaseException) -> None:
         self.note_failure()

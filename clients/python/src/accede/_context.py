@@ -56,6 +56,10 @@ class Scope:
     began: int = field(default_factory=tick)
     request: str = ""
     """The method and path of the request that it serves."""
+    call_id: str | None = None
+    """The `x-accede-call` of that request."""
+    at_end: Callable[[Scope], None] | None = None
+    """Releases the request's permit, if the call may be repeated."""
     rollback_reason: str | None = None
     has_written: bool = False
     """It may have added work to its transaction, which a repeated request would add again."""
@@ -133,6 +137,9 @@ class Scope:
         # A transaction that began here stays admitted until it is decided.
         if self.hooks is None:
             self.leave_pools()
+        at_end, self.at_end = self.at_end, None
+        if at_end:
+            at_end(self)
 
     def leave_pools(self) -> None:
         for gate in list(self.pool_gates):

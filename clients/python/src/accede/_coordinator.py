@@ -54,7 +54,15 @@ class Verdict:
 
 # Seconds for which each call is retried. A commit outlasts a restart or a change of leader, whereas
 # a transaction whose rollback is lost still rolls back at its timeout.
-_PATIENCE = {"Begin": 5.0, "Commit": 30.0, "Keys/Commit": 30.0, "RollBack": 5.0, "GetOutcome": 10.0}
+_PATIENCE = {
+    "Begin": 5.0,
+    "Commit": 30.0,
+    "Keys/Commit": 30.0,
+    "RollBack": 5.0,
+    "GetOutcome": 10.0,
+    "Calls/Start": 10.0,
+    "Calls/Release": 2.0,
+}
 _COMMITS = ("Commit", "Keys/Commit")
 _MIN_ATTEMPT_SECONDS = 2.0
 _FIRST_PAUSE_SECONDS = 0.02

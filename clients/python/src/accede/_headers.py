@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import re
+import secrets
 import time
 from collections.abc import Callable, Mapping, MutableMapping
 from typing import Any
 
+from ._checks import has_level
 from ._context import Scope, current_scope
 from ._errors import InvalidXidError
 from ._xid import parse_xid
@@ -17,7 +19,8 @@ _DEADLINE = "x-accede-deadline-ms"
 _CONTEXT = "x-accede-context"
 _MAX_DEADLINE_MS = 2**32 - 1
 
-HEADERS = (_XID, _SEATA_XID, _DEADLINE, _CONTEXT)
+CALL = "x-accede-call"
+HEADERS = (_XID, _SEATA_XID, _DEADLINE, _CONTEXT, CALL)
 ROLLBACK_ONLY = "x-accede-rollback-only"
 JOINED = "x-accede-joined"
 WRITTEN = "x-accede-written"
@@ -45,6 +48,27 @@ def outgoing_headers() -> dict[str, str]:
     return {_XID: scope.xid, _DEADLINE: str(left_ms)}
 
 
+def new_call_id(method: object) -> str | None:
+    """What lets the called service recognize a repeat of a call that may write."""
+    return secrets.token_hex(8) if has_level() and may_write(method) else None
+
+
+def call_headers(call_id: str | None) -> dict[str, str]:
+    """Like `outgoing_headers`, for one call of a hooked client."""
+    own = outgoing_headers()
+    return {**own, CALL: call_id} if own and call_id else own
+
+
+def confirmation(scope: Scope) -> list[tuple[str, str]]:
+    """The headers by which a response says that the middleware has seen its request's."""
+    echo = [(CALL, scope.call_id)] if scope.call_id else []
+    return [(JOINED, str(scope.xid)), *echo]
+
+
+def may_write(method: object) -> bool:
+    return str(method).upper() not in SAFE_METHODS
+
+
 def context_headers(strict: bool) -> dict[str, str]:
     """What keeps a called service from taking a call that has lost its XID for an ordinary one."""
     scope = current_scope()
@@ -62,9 +86,9 @@ def remove_headers(headers: MutableMapping[str, Any]) -> None:
         headers.pop(name, None)
 
 
-def write_headers(headers: MutableMapping[str, Any], strict: bool) -> bool:
+def write_headers(headers: MutableMapping[str, Any], strict: bool, call_id: str | None) -> bool:
     """Replaces the transaction headers if there is a current transaction, and says if it did."""
-    own = outgoing_headers()
+    own = call_headers(call_id)
     if own:
         remove_headers(headers)
     elif strict:
@@ -99,7 +123,8 @@ def read_headers(
         )
     if xids:
         deadline = min(map(_read_deadline, values(_DEADLINE)), default=None)
-        return Scope(xids.pop(), deadline, request=f"{method} {path}")
+        call_id = _read_call_id(values(CALL))
+        return Scope(xids.pop(), deadline, request=f"{method} {path}", call_id=call_id)
     if strict and CALLBACK_ID.fullmatch(header("webhook-id") or "") and _is_for_action(path):
         # Nothing is verified yet, so this is not `local`. An action's handlers enter that.
         return Scope()
@@ -137,6 +162,15 @@ def _read_xid(name: str, value: str) -> str:
         raise InvalidXidError(
             f"header {name}: {error}; send the XID of the caller's transaction, or omit the header"
         ) from None
+
+
+def _read_call_id(values: list[str]) -> str | None:
+    if len(set(values)) > 1 or not all(re.fullmatch("[!-~]{1,64}", value) for value in values):
+        raise InvalidXidError(
+            f"header {CALL}: {','.join(values)[:80]!a} is not one id of 1 to 64 visible ASCII "
+            "characters"
+        )
+    return values[0] if values else None
 
 
 def _read_deadline(value: str) -> float:

@@ -12,6 +12,7 @@ from typing import Any
 from urllib.parse import urlsplit
 
 from ._credentials import Credentials, CredentialsError
+from ._process import describe_process
 
 _PASSING_REFUSALS = (
     "OVERLOADED",
@@ -29,6 +30,8 @@ _MAX_RESPONSE_BYTES = 2 << 20
 _FIELDS = {
     "Actions/Add": "branch",
     "Actions/End": "rolled_back",
+    "Calls/Start": "granted",
+    "Calls/Release": "released",
     "Keys/Claim": "state",
     "Locks/Take": "lock",
     "Locks/Renew": "lock",
@@ -108,6 +111,7 @@ class Member:
             "content-type": "application/json",
             # A begin then shares the fsync of the transaction's first request.
             "accede-begin": "early",
+            "accede-process": describe_process(),
             **self._credentials.authorization(),
         }
         connection = self._take_idle() or self._connection()

@@ -12,7 +12,7 @@ from ._checks import refuses, with_hint
 from ._context import Scope, log
 from ._coordinator import default_coordinator
 from ._errors import AccedeError, BeginError
-from ._headers import JOINED, ROLLBACK_ONLY, WRITTEN
+from ._headers import ROLLBACK_ONLY, WRITTEN, confirmation
 from ._member import CallError
 from ._waiting import in_thread, pauses
 from ._work import Work, ask, ask_async, check_conflict, obstacle, pending
@@ -161,6 +161,9 @@ class Verdict:
         if self.scope.xid is None:
             return None
         self.scope.is_finished = True
+        if not isinstance(error, Exception):
+            # A canceled request's handler may still be running in a thread.
+            self.scope.at_end = None
         self.note_error(error)
         reason = self._reason_to_roll_back()
         return in_thread(lambda: self._roll_back(reason)) if reason else None
@@ -233,7 +236,7 @@ class HeldResponse(Verdict):
     @property
     def own_headers(self) -> list[tuple[str, str]]:
         """What the middleware adds to the response, or to its replacement."""
-        return [(JOINED, str(self.scope.xid)), *self.marks]
+        return [*confirmation(self.scope), *self.marks]
 
     @property
     def is_complete(self) -> bool:
@@ -247,6 +250,11 @@ class HeldResponse(Verdict):
     @property
     def is_replaceable(self) -> bool:
         return self.is_started and self.is_success and not self.is_released
+
+
+def refusal_headers(scope: Scope) -> list[tuple[str, str]]:
+    """For a request that has got no permit. An earlier attempt may have written."""
+    return [*confirmation(scope), (WRITTEN, "1"), (ROLLBACK_ONLY, "1")]
 
 
 def may_start_early(headers: Mapping[str, str]) -> bool:

@@ -11,12 +11,12 @@ from collections.abc import Awaitable, Callable, Coroutine, Iterator
 from contextlib import contextmanager
 from typing import Any, TypeVar, overload
 
-from ._checks import refuses, with_hint
+from ._checks import has_level, refuses, with_hint
 from ._context import attempts, current_scope, log
 from ._deferred import refuse_deferred
 from ._sql_errors import is_conflict
 from ._waiting import pauses
-from ._work import Attempt
+from ._work import Attempt, pending
 
 _Result = TypeVar("_Result")
 
@@ -35,7 +35,8 @@ def retry(work: Callable[[], Any]) -> Any:
     asynchronous, await the result.
     The `after_commit` hooks of a failed attempt are dropped. One that has called an action, or
     another service through a strict client other than to read, is not repeated. Neither is one
-    whose `executemany` has failed after committing some of its rows.
+    whose `executemany` has failed after committing some of its rows, or with ACCEDE_SAFETY=1 one
+    that has committed any write to the global transaction.
     """
     retries = _LocalRetries()
     result = repeat(work, retries)
@@ -133,6 +134,11 @@ class _LocalRetries(Retries):
             problem = f"accede.retry repeats {call}, which may write twice; move it outside retry"
             if refuses("repeated call", problem) and not self._attempt.unrepeatable:
                 self._attempt.unrepeatable = with_hint(self._attempt.forbid(call))
+        if has_level() and not self._attempt.unrepeatable:
+            # This notices commits that no hook has seen.
+            pending(self._scope)
+            if self._attempt.has_written:
+                self._attempt.forbid("a write that it has committed")
         if reason := self._attempt.unrepeatable:
             if self._scope.xid:
                 self._scope.roll_back_only(reason)

@@ -99,6 +99,8 @@ class Attempt:
         self.xid, self.began = xid, tick()
         self.has_failed = False
         self.is_repeated = False
+        self.has_written = False
+        """It has committed a local transaction with writes to the global one."""
         self.unrepeatable: str | None = None
         """What it has done that the rollback of a local transaction does not take back."""
         self.lenient_call: str | None = None

@@ -11,7 +11,7 @@ from aiohttp import ClientPayloadError, ClientResponseError, ClientSession, Trac
 from ._calls import HttpCall, expect_response, heed_marks, note_lenient_request
 from ._context import Scope, current_scope
 from ._errors import UsageError
-from ._headers import write_headers
+from ._headers import CALL, new_call_id, write_headers
 from ._late_work import wait_for_decision_async
 from ._work import Work
 
@@ -32,7 +32,7 @@ def install(
         await wait_for_decision_async()
         if not strict:
             note_lenient_request(request.method, request.url)
-        if write_headers(request.headers, strict) and strict:
+        if write_headers(request.headers, strict, new_call_id(request.method)) and strict:
             trace.call = HttpCall(request.method, request.url, allow)
         trace.note_answered = expect_response(request.method)
 
@@ -72,9 +72,10 @@ async def _end(session: object, trace: Any, result: Any) -> None:
     await _heed(session, trace, result)
     trace.note_answered()
     if trace.call:
+        headers, call_id = _joined(result.response.headers), result.headers.get(CALL)
         with trace.call:
             try:
-                trace.call.check_response(result.response.status, _joined(result.response.headers))
+                trace.call.check_response(result.response.status, headers, call_id)
             except UsageError:
                 result.response.close()
                 raise

@@ -6,12 +6,14 @@ from collections import deque
 from collections.abc import Awaitable, Callable, Mapping
 from typing import Any
 
+from ._checks import or_level
 from ._commit_hooks import OwnHooks
 from ._context import Scope, current_scope, entered
 from ._coordinator import Outcome
 from ._errors import InvalidXidError
 from ._headers import REFUSAL_TYPE, WRITTEN, read_headers
-from ._response import HeldResponse, ResponseAbortedError
+from ._permits import ask_permit_async, is_served_further_out
+from ._response import HeldResponse, ResponseAbortedError, refusal_headers
 from ._worker_threads import note_thread_limiter
 
 __all__ = ["XidMiddleware"]
@@ -25,11 +27,12 @@ class XidMiddleware:
 
     Under an XID, the response is held until the application is done, and a success becomes a 424
     if the request's work is not in the transaction. Without one, a success is held only while a
-    transaction that began in the request is undecided.
+    transaction that began in the request is undecided. A repeat of a call that may have written
+    gets a 424, and does not run.
 
     Invalid headers get a 400. With `strict`, so does a request without a transaction, unless its
-    method is GET, HEAD, OPTIONS or TRACE. With `local_by_default`, other requests without one run
-    under `accede.local`. WebSockets never join a transaction.
+    method is GET, HEAD, OPTIONS or TRACE. With `local_by_default`, which ACCEDE_SAFETY=1 implies,
+    other requests without one run under `accede.local`. WebSockets never join a transaction.
     """
 
     def __init__(
@@ -37,9 +40,9 @@ class XidMiddleware:
         app: Callable[..., Awaitable[None]],
         *,
         strict: bool = False,
-        local_by_default: bool = False,
+        local_by_default: bool | None = None,
     ) -> None:
-        self._app, self._strict, self._local_by_default = app, strict, local_by_default
+        self._app, self._strict, self._local_by_default = app, strict, or_level(local_by_default)
 
     async def __call__(self, scope: Mapping[str, Any], receive: Any, send: _Send) -> None:
         try:
@@ -48,6 +51,12 @@ class XidMiddleware:
             await _refuse(send, 400, str(error))
             return
         note_thread_limiter()
+        if is_served_further_out(own):
+            await self._app(scope, receive, send)
+            return
+        if refusal := await ask_permit_async(own):
+            await _refuse(send, 424, refusal, *_encoded(refusal_headers(own)))
+            return
         # Also without an XID: a server may hand on the context of a connection's previous request.
         with entered(own):
             exchange = _Exchange(own, send) if own.xid else _OrdinaryExchange(own, send)
@@ -130,6 +139,8 @@ class _Exchange:
                 if not response.is_started:
                     # That is what the server sends instead.
                     response.note_error_status(500, is_server_error=True)
+                    # It may have left its handler running, as after a disconnect.
+                    response.scope.at_end = None
                 waits = response.is_started and not response.is_released
                 await self._release(await response.finish_async(wait=waits))
         except BaseException as error:
@@ -175,7 +186,7 @@ class _Exchange:
             await self._release(None)
 
     def _own_headers(self) -> list[tuple[bytes, bytes]]:
-        return [(name.encode(), value.encode()) for name, value in self._response.own_headers]
+        return _encoded(self._response.own_headers)
 
     async def _release(self, refusal: str | None) -> None:
         if refusal is not None and self._response.is_released:
@@ -195,6 +206,10 @@ class _Exchange:
             except OSError:
                 self._has_caller_left = message["type"] in _BODY_TYPES
                 raise
+
+
+def _encoded(headers: list[tuple[str, str]]) -> list[tuple[bytes, bytes]]:
+    return [(name.encode(), value.encode()) for name, value in headers]
 
 
 def _has_failed(transaction: OwnHooks) -> bool:

@@ -15,10 +15,11 @@ from httpx import (
     SyncByteStream,
 )
 
-from ._calls import HttpCall, heed_marks, sending
+from ._calls import HttpCall, heed_marks, running_call, running_call_id, sending
+from ._checks import has_level, or_level
 from ._context import current_xid
 from ._errors import UsageError
-from ._headers import remove_headers, write_headers
+from ._headers import new_call_id, remove_headers, write_headers
 from ._late_work import wait_for_decision, wait_for_decision_async
 
 __all__ = ["install"]
@@ -26,15 +27,16 @@ __all__ = ["install"]
 _Client = TypeVar("_Client", bound="Client | AsyncClient")
 
 
-def install(client: _Client, *, strict: bool = False, allow: Collection[int] = ()) -> _Client:
+def install(client: _Client, *, strict: bool | None = None, allow: Collection[int] = ()) -> _Client:
     """Hooks a client, which any number of transactions can then share. Returns the client.
 
     With `strict`, the transaction rolls back if a call fails, or gets a status of 400 or above that
-    is not in `allow`.
+    is not in `allow`. That is the default with ACCEDE_SAFETY=1.
     """
+    strict = or_level(strict)
     _hook_each_request(client, strict)
-    if strict:
-        _make_strict(client, allow)
+    if strict or has_level():
+        _hook_each_call(client, strict, allow)
     return client
 
 
@@ -62,17 +64,30 @@ def _write(request: Request, strict: bool) -> None:
     # A request that is sent again must not keep the transaction of its first time.
     if request.extensions.get("accede"):
         remove_headers(request.headers)
-    request.extensions = {**request.extensions, "accede": write_headers(request.headers, strict)}
+    # An authentication flow may add a POST to a call that only reads.
+    call_id = running_call_id.get() or new_call_id(request.method)
+    has_xid = write_headers(request.headers, strict, call_id)
+    request.extensions = {**request.extensions, "accede": has_xid}
 
 
 def _heeded(response: Response) -> Response:
+    # Not on the request, which other tasks may be sending too.
+    response.extensions = {**response.extensions, "accede_call": running_call_id.get()}
     heed_marks(response.request.method, response.url, response.status_code, response.headers)
     return response
 
 
-def _make_strict(client: Any, allow: Collection[int]) -> None:
+def _hook_each_call(client: Any, strict: bool, allow: Collection[int]) -> None:
     """Event hooks would miss errors, and would see the 401 that an authentication flow expects."""
-    send = client.send
+    plain_send = client.send
+
+    def send(request: Request, **options: Any) -> Any:
+        with running_call(new_call_id(request.method)):
+            return plain_send(request, **options)
+
+    async def send_async(request: Request, **options: Any) -> Any:
+        with running_call(new_call_id(request.method)):
+            return await plain_send(request, **options)
 
     def send_strictly(request: Request, **options: Any) -> Any:
         wait_for_decision()
@@ -89,16 +104,19 @@ def _make_strict(client: Any, allow: Collection[int]) -> None:
     async def send_strictly_async(request: Request, **options: Any) -> Any:
         await wait_for_decision_async()
         if current_xid() is None:
-            return await send(request, **options)
+            return await send_async(request, **options)
         with _HttpxCall(request.method, request.url, allow) as call:
-            response = await send(request, **options)
+            response = await send_async(request, **options)
             try:
                 return _checked(response, call)
             except UsageError:
                 await response.aclose()
                 raise
 
-    client.send = send_strictly_async if isinstance(client, AsyncClient) else send_strictly
+    if isinstance(client, AsyncClient):
+        vars(client)["send"] = send_strictly_async if strict else send_async
+    else:
+        client.send = send_strictly if strict else send
 
 
 class _HttpxCall(HttpCall):
@@ -111,7 +129,8 @@ class _HttpxCall(HttpCall):
 
 
 def _checked(response: Response, call: HttpCall) -> Response:
-    call.check_response(response.status_code, response.headers)
+    call_id = response.extensions.get("accede_call")
+    call.check_response(response.status_code, response.headers, call_id)
     if not response.is_closed:
         response.stream = _WatchedStream(response.stream, call)
     return response

@@ -8,9 +8,10 @@ from typing import Any, TypeVar
 from requests import PreparedRequest, Response, Session
 from urllib3.exceptions import ConnectTimeoutError
 
-from ._calls import HttpCall, heed_marks, sending
+from ._calls import HttpCall, heed_marks, running_call, running_call_id, sending
+from ._checks import or_level
 from ._errors import UsageError
-from ._headers import write_headers
+from ._headers import CALL, new_call_id, write_headers
 from ._late_work import wait_for_decision
 
 __all__ = ["install"]
@@ -18,16 +19,18 @@ __all__ = ["install"]
 _Session = TypeVar("_Session", bound=Session)
 
 
-def install(session: _Session, *, strict: bool = False, allow: Collection[int] = ()) -> _Session:
+def install(
+    session: _Session, *, strict: bool | None = None, allow: Collection[int] = ()
+) -> _Session:
     """Hooks a session, which any number of transactions can then share. Returns the session.
 
     With `strict`, the transaction rolls back if a call fails, or gets a status of 400 or above that
-    is not in `allow`.
+    is not in `allow`. That is the default with ACCEDE_SAFETY=1.
     """
-    plain_send = session.send
+    plain_send, strict = session.send, or_level(strict)
 
-    def send(request: PreparedRequest, **options: Any) -> Response:
-        with sending(request.method, request.url, strict):
+    def send(request: PreparedRequest, call_id: str | None, options: dict[str, Any]) -> Response:
+        with running_call(call_id), sending(request.method, request.url, strict):
             return plain_send(request, **options)
 
     def send_with_xid(request: PreparedRequest, **options: Any) -> Response:
@@ -37,13 +40,14 @@ def install(session: _Session, *, strict: bool = False, allow: Collection[int] =
         # On both sides of the application's hooks, which may raise or replace the response.
         hooks = [hook for hook in request.hooks.get("response", ()) if hook is not _heed]
         request.hooks = {**request.hooks, "response": [_heed, *hooks, _heed]}
-        if not write_headers(request.headers, strict) or not strict:
-            return send(request, **options)
+        call_id = _call_id(request)
+        if not write_headers(request.headers, strict, call_id) or not strict:
+            return send(request, call_id, options)
         with HttpCall(request.method, request.url, allow) as call:
-            response = send(request, **options)
+            response = send(request, call_id, options)
             _check_retries(response, call)
             try:
-                call.check_response(response.status_code, response.headers)
+                call.check_response(response.status_code, response.headers, call_id)
             except UsageError:
                 response.close()
                 raise
@@ -53,6 +57,13 @@ def install(session: _Session, *, strict: bool = False, allow: Collection[int] =
 
     session.send = send_with_xid  # type: ignore[method-assign,assignment,unused-ignore]
     return session
+
+
+def _call_id(request: PreparedRequest) -> str | None:
+    """`send` calls itself for a redirect, with a copy of the headers. That is the same call."""
+    running = running_call_id.get()
+    is_same_call = running is not None and request.headers.get(CALL) == running
+    return running if is_same_call else new_call_id(request.method)
 
 
 def _heed(response: Response, **options: Any) -> None:

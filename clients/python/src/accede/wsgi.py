@@ -7,10 +7,12 @@ from contextlib import ExitStack, suppress
 from typing import Any
 
 from ._body import HeldBody
+from ._checks import or_level
 from ._context import Resumable, Scope, log
 from ._errors import InvalidXidError
 from ._headers import REFUSAL_TYPE, WRITTEN, read_environ
-from ._response import HeldResponse, ResponseAbortedError
+from ._permits import ask_permit, is_served_further_out
+from ._response import HeldResponse, ResponseAbortedError, refusal_headers
 
 __all__ = ["XidMiddleware"]
 
@@ -21,15 +23,18 @@ class XidMiddleware:
     """Runs each request in the transaction that its headers name.
 
     Under an XID, the response is held until the application is done, and a success becomes a 424
-    if the request's work is not in the transaction.
+    if the request's work is not in the transaction. A repeat of a call that may have written gets a
+    424, and does not run.
 
     Invalid headers get a 400. With `strict`, so does a request without a transaction, unless its
-    method is GET, HEAD, OPTIONS or TRACE. With `local_by_default`, other requests without one run
-    under `accede.local`.
+    method is GET, HEAD, OPTIONS or TRACE. With `local_by_default`, which ACCEDE_SAFETY=1 implies,
+    other requests without one run under `accede.local`.
     """
 
-    def __init__(self, app: _App, *, strict: bool = False, local_by_default: bool = False) -> None:
-        self._app, self._strict, self._local_by_default = app, strict, local_by_default
+    def __init__(
+        self, app: _App, *, strict: bool = False, local_by_default: bool | None = None
+    ) -> None:
+        self._app, self._strict, self._local_by_default = app, strict, or_level(local_by_default)
 
     def __call__(
         self, environ: dict[str, Any], start_response: Callable[..., Any]
@@ -38,6 +43,12 @@ class XidMiddleware:
             scope = read_environ(environ, self._strict, self._local_by_default)
         except InvalidXidError as error:
             return _refuse(start_response, "400 Bad Request", str(error))
+        if is_served_further_out(scope):
+            return self._app(environ, start_response)
+        if refusal := ask_permit(scope):
+            return _refuse(
+                start_response, "424 Failed Dependency", refusal, *refusal_headers(scope)
+            )
         if scope.xid is not None:
             return _Exchange(scope, start_response).run(self._app, environ)
         with ExitStack() as ending:

@@ -27,6 +27,7 @@ from steps import (
     post_plainly,
     report,
     saga_steps,
+    unless_implied,
 )
 from werkzeug.serving import make_server
 
@@ -39,20 +40,19 @@ settings.configure(
     ROOT_URLCONF=__name__,
     INSTALLED_APPS=["accede.django"],
     MIDDLEWARE=["accede.django.XidMiddleware"],
-    ACCEDE_LOCAL_BY_DEFAULT=True,
-    ACCEDE_DEFER_ON_COMMIT=True,
+    **unless_implied(ACCEDE_LOCAL_BY_DEFAULT=True, ACCEDE_DEFER_ON_COMMIT=True),
     DATABASES={
         "default": {
             "ENGINE": "django.db.backends.postgresql",
             "NAME": address.pop("dbname"),
-            "OPTIONS": {**address, "options": "-c accede.xid=required"},
+            "OPTIONS": {**address, **unless_implied(options="-c accede.xid=required")},
             "ATOMIC_REQUESTS": True,
         }
     },
 )
 django.setup()
 
-http = accede.requests.install(requests.Session(), strict=True, allow=[404])
+http = accede.requests.install(requests.Session(), allow=[404], **unless_implied(strict=True))
 http.trust_env = False
 
 
@@ -159,10 +159,13 @@ class Steps:
                 save(id_)
         self.notes.append("received" if message else "duplicate")
 
-    def call(self, url, steps):
-        response = http.post(url, json=steps, timeout=60)
+    def call(self, url, steps, method="POST"):
+        response = http.request(method, url, json=steps, timeout=60)
         if response.status_code != 404:
             response.raise_for_status()
+
+    def put(self, url, steps):
+        self.call(url, steps, "PUT")
 
     def respond(self, status):
         self.status = status

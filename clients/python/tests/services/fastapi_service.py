@@ -24,6 +24,7 @@ from steps import (
     filler,
     report_async,
     saga_steps,
+    unless_implied,
 )
 
 import accede.asgi
@@ -32,12 +33,12 @@ import accede.sqlalchemy
 
 engine = create_async_engine(
     make_url(DATABASE_URL).set(drivername="postgresql+asyncpg"),
-    connect_args={"server_settings": {"accede.xid": "required"}},
+    connect_args=unless_implied(server_settings={"accede.xid": "required"}),
 )
 accede.sqlalchemy.install(engine)
 Session = async_sessionmaker(engine)
 http = accede.httpx.install(
-    httpx.AsyncClient(trust_env=False, timeout=60), strict=True, allow=[404]
+    httpx.AsyncClient(trust_env=False, timeout=60), allow=[404], **unless_implied(strict=True)
 )
 plain_http = httpx.AsyncClient(trust_env=False, timeout=60)
 late_tasks = set()
@@ -56,7 +57,7 @@ actions = define_actions(run_action, report_async)
 
 app = FastAPI()
 app.mount("/accede", ACTIONS.asgi())
-app.add_middleware(accede.asgi.XidMiddleware, local_by_default=True)
+app.add_middleware(accede.asgi.XidMiddleware, **unless_implied(local_by_default=True))
 
 
 class Base(DeclarativeBase):
@@ -117,6 +118,7 @@ async def stream(id: str, size: Annotated[int, Query(alias="bytes")]):
 
 @app.get("/run")
 @app.post("/run")
+@app.put("/run")
 async def run(request: Request):
     steps = Steps(request)
     try:
@@ -173,10 +175,13 @@ class Steps:
                 session.add(Entry(id=id_))
         self.notes.append("received" if message else "duplicate")
 
-    async def call(self, url, steps):
-        response = await http.post(url, json=steps)
+    async def call(self, url, steps, method="POST"):
+        response = await http.request(method, url, json=steps)
         if response.status_code != 404:
             response.raise_for_status()
+
+    async def put(self, url, steps):
+        await self.call(url, steps, "PUT")
 
     async def respond(self, status):
         self.status = status

@@ -10,23 +10,26 @@ from asgiref.sync import async_to_sync, iscoroutinefunction, markcoroutinefuncti
 from django.apps import apps
 from django.conf import settings
 from django.core.exceptions import ImproperlyConfigured
-from django.http import HttpRequest, HttpResponseBadRequest
+from django.http import HttpRequest, HttpResponse, HttpResponseBadRequest
 
 from .._body import HeldBody
+from .._checks import has_level
 from .._context import Resumable, Scope
 from .._errors import InvalidXidError
 from .._headers import REFUSAL_TYPE, read_environ
-from .._response import HeldResponse, Verdict
+from .._permits import ask_permit, ask_permit_async, is_served_further_out
+from .._response import HeldResponse, Verdict, refusal_headers
 
 
 class XidMiddleware:
     """Runs each request in the transaction that its headers name.
 
-    Under an XID, a success becomes a 424 if the request's work is not in the transaction.
+    Under an XID, a success becomes a 424 if the request's work is not in the transaction. A repeat
+    of a call that may have written gets a 424, and does not run.
 
     Invalid headers get a 400. With the setting `ACCEDE_STRICT`, so does a request without a
     transaction, unless its method is GET, HEAD, OPTIONS or TRACE. With `ACCEDE_LOCAL_BY_DEFAULT`,
-    other requests without one run under `accede.local`.
+    which ACCEDE_SAFETY=1 implies, other requests without one run under `accede.local`.
     """
 
     sync_capable = True
@@ -39,7 +42,7 @@ class XidMiddleware:
             )
         self._get_response = get_response
         self._strict = getattr(settings, "ACCEDE_STRICT", False)
-        self._local_by_default = getattr(settings, "ACCEDE_LOCAL_BY_DEFAULT", False)
+        self._local_by_default = getattr(settings, "ACCEDE_LOCAL_BY_DEFAULT", has_level())
         self._is_async = iscoroutinefunction(get_response)
         if self._is_async:
             markcoroutinefunction(self)
@@ -50,11 +53,15 @@ class XidMiddleware:
         except InvalidXidError as error:
             refusal = HttpResponseBadRequest(str(error), content_type=REFUSAL_TYPE)
             return _ready(refusal) if self._is_async else refusal
+        if is_served_further_out(scope):
+            return self._get_response(request)
         scope.ends_synchronously = not self._is_async
         respond = self._respond_async if self._is_async else self._respond
         return respond(request, scope)
 
     def _respond(self, request: HttpRequest, scope: Scope) -> Any:
+        if refusal := ask_permit(scope):
+            return _refuse_call(scope, refusal)
         response = None
         try:
             with (steps := Resumable(scope)):
@@ -69,6 +76,8 @@ class XidMiddleware:
             _leave(scope, response)
 
     async def _respond_async(self, request: HttpRequest, scope: Scope) -> Any:
+        if refusal := await ask_permit_async(scope):
+            return _refuse_call(scope, refusal)
         response = None
         try:
             with (steps := Resumable(scope)):
@@ -158,6 +167,10 @@ class _Exchange:
             response.streaming_content = _one_chunk(body) if response.is_async else [body]
         else:
             response.content = body
+
+
+def _refuse_call(scope: Scope, refusal: str) -> HttpResponse:
+    return HttpResponse(refusal, REFUSAL_TYPE, 424, headers=dict(refusal_headers(scope)))
 
 
 async def _ready(response: HttpResponseBadRequest) -> HttpResponseBadRequest:

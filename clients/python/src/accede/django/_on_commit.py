@@ -1,4 +1,4 @@
-"""Makes `transaction.on_commit` wait for the global commit, if ACCEDE_DEFER_ON_COMMIT is set."""
+"""Makes `transaction.on_commit` wait for the global commit, with ACCEDE_DEFER_ON_COMMIT."""
 
 from __future__ import annotations
 
@@ -9,6 +9,7 @@ from typing import Any
 from django.conf import settings
 from django.db.backends.base.base import BaseDatabaseWrapper
 
+from .._checks import has_level
 from .._commit_hooks import register
 from .._context import attempts, current_scope
 from .._coordinator import Outcome
@@ -23,7 +24,7 @@ def defer_on_commit() -> None:
 
     @functools.wraps(on_local_commit)
     def on_commit(connection: BaseDatabaseWrapper, func: Any, robust: bool = False) -> None:
-        defers = getattr(settings, "ACCEDE_DEFER_ON_COMMIT", False)
+        defers = getattr(settings, "ACCEDE_DEFER_ON_COMMIT", has_level())
         if defers and callable(func) and not is_outside(connection.alias):
             func = _deferred(func)
         on_local_commit(connection, func, robust)

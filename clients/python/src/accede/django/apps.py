@@ -9,12 +9,14 @@ from typing import Any
 
 from django.apps import AppConfig
 from django.conf import settings
+from django.core import checks
 from django.core.exceptions import ImproperlyConfigured
 from django.db import DEFAULT_DB_ALIAS, connections
 from django.db.backends.base.base import BaseDatabaseWrapper
 from django.db.backends.signals import connection_created
 
 from .._action_handlers import handler_contexts
+from .._checks import has_level
 from .._databases import discoveries, note_connection, note_database
 from .._dbapi import ending, hook_all_cursors
 from .._drivers import hook
@@ -29,6 +31,7 @@ from ._enclosing import has_written_before, watch_atomic
 from ._on_commit import defer_on_commit
 from ._silent_rollbacks import notice_silent_rollbacks
 from ._sql import is_database, outside_atomic
+from ._system_checks import check_middleware
 from ._unjoined import refuse_writes
 
 
@@ -38,6 +41,8 @@ class AccedeConfig(AppConfig):
 
     def ready(self) -> None:
         check_settings()
+        # Without the level, a project must also pass `check --fail-level WARNING`.
+        checks.register(check_middleware, deploy=not has_level())
         defer_on_commit()
         notice_silent_rollbacks()
         _delay_late_connections()

@@ -15,7 +15,16 @@ from .. import _checks
 from .._calls import Call, expect_response, note_lenient_call, note_written
 from .._context import Scope, current_xid
 from .._errors import UsageError
-from .._headers import HEADERS, JOINED, ROLLBACK_ONLY, WRITTEN, context_headers, outgoing_headers
+from .._headers import (
+    CALL,
+    HEADERS,
+    JOINED,
+    ROLLBACK_ONLY,
+    WRITTEN,
+    call_headers,
+    context_headers,
+    new_call_id,
+)
 from .._late_work import wait_for_decision, wait_for_decision_async
 from .._work import Work
 
@@ -43,8 +52,10 @@ def aio_client_interceptors(*, strict: bool = True, allow: _Codes = ()) -> list[
 class _GrpcCall(Call):
     """If it is not strict, it only looks for the marks of the response."""
 
-    def __init__(self, method: str | bytes, strict: bool, allow: _Codes) -> None:
-        self._strict, self._allow = strict, allow
+    def __init__(
+        self, method: str | bytes, strict: bool, allow: _Codes, call_id: str | None
+    ) -> None:
+        self._strict, self._allow, self._call_id = strict, allow, call_id
         self._call: Any = None
         super().__init__(
             method if isinstance(method, str) else method.decode(), may_be_late=not strict
@@ -64,11 +75,11 @@ class _GrpcCall(Call):
         code = _result_now(self._call.code())
         headers = _result_now(self._call.initial_metadata()) or ()
         trailers = _result_now(self._call.trailing_metadata()) or ()
-        written = ",".join(value for name, value in (*headers, *trailers) if name == WRITTEN)
+        written = _values([*headers, *trailers], WRITTEN)
         note_written(self._scope, written)
         self._note_answered()
         if self._strict and code is grpc.StatusCode.OK:
-            self.check_joined(",".join(value for name, value in headers if name == JOINED))
+            self.check_joined({it: _values(headers, it) for it in (JOINED, CALL)}, self._call_id)
         elif self._strict and code in self._allow:
             self.check_allowed(code.name, written)
 
@@ -118,6 +129,10 @@ class _Confirmation(Work):
         return None
 
 
+def _values(metadata: Any, wanted: str) -> str:
+    return ",".join(value for name, value in metadata if name == wanted)
+
+
 def _result_now(result: Any) -> Any:
     """The status of a call that is done needs no event loop."""
     if not inspect.iscoroutine(result):
@@ -135,10 +150,10 @@ class _Settings:
         self._strict, self._allow = strict, allow
 
 
-def _metadata(details: Any, strict: bool) -> list[tuple[str, Any]] | None:
+def _metadata(details: Any, strict: bool, call_id: str | None) -> list[tuple[str, Any]] | None:
     """Returns the call's metadata with the current context, or None if there is nothing to add."""
     given = list(details.metadata or ())
-    if own := outgoing_headers():
+    if own := call_headers(call_id):
         given = [(name, value) for name, value in given if name not in HEADERS]
     added = own or context_headers(strict)
     return [*given, *added.items()] if added else None
@@ -153,12 +168,13 @@ class _Interceptor(
 ):
     def _intercept(self, continuation: Any, details: Any, request: Any) -> Any:
         wait_for_decision()
-        if metadata := _metadata(details, self._strict):
+        call_id = new_call_id("POST")
+        if metadata := _metadata(details, self._strict, call_id):
             kept = {name: getattr(details, name, None) for name in _DETAILS}
             details = SimpleNamespace(**kept, metadata=metadata)
         if current_xid() is None:
             return continuation(details, request)
-        work = _GrpcCall(details.method, self._strict, self._allow)
+        work = _GrpcCall(details.method, self._strict, self._allow, call_id)
         try:
             work.follow(call := continuation(details, request))
         except BaseException as error:
@@ -175,11 +191,12 @@ class _Interceptor(
 class _AioInterceptor(_Settings):
     async def _intercept(self, continuation: Any, details: Any, request: Any) -> Any:
         await wait_for_decision_async()
-        if metadata := _metadata(details, self._strict):
+        call_id = new_call_id("POST")
+        if metadata := _metadata(details, self._strict, call_id):
             details = details._replace(metadata=aio.Metadata(*metadata))
         if current_xid() is None:
             return await continuation(details, request)
-        work = _GrpcCall(details.method, self._strict, self._allow)
+        work = _GrpcCall(details.method, self._strict, self._allow, call_id)
         try:
             call = await continuation(details, request)
             if self._strict and isinstance(self, _AioUnaryUnary) and _checks.are_on():

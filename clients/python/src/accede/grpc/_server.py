@@ -11,10 +11,12 @@ from typing import Any
 import grpc
 from grpc import aio
 
-from .._context import Resumable, Scope
+from .._checks import or_level
+from .._context import Resumable, Scope, inherited_scope
 from .._errors import InvalidXidError
-from .._headers import MissingXidError, read_headers
-from .._response import Verdict
+from .._headers import MissingXidError, confirmation, read_headers
+from .._permits import ask_permit, ask_permit_async, is_served_further_out
+from .._response import Verdict, refusal_headers
 from ._status import HeldStatus
 
 # Health checks and reflection belong to no transaction, even on a strict server.
@@ -33,8 +35,8 @@ _SERVER_ERRORS = (
 
 
 class _Interceptor:
-    def __init__(self, *, strict: bool = False, local_by_default: bool = False) -> None:
-        self._strict, self._local_by_default = strict, local_by_default
+    def __init__(self, *, strict: bool = False, local_by_default: bool | None = None) -> None:
+        self._strict, self._local_by_default = strict, or_level(local_by_default)
 
     def _wrap(self, handler: Any, details: Any) -> Any:
         if handler is None or details.method.startswith(_INFRASTRUCTURE):
@@ -58,7 +60,8 @@ class ServerInterceptor(_Interceptor, grpc.ServerInterceptor):
 
     The status OK becomes ABORTED if the call's work is not in the transaction. Invalid metadata
     gets INVALID_ARGUMENT. With `strict`, a call without a transaction gets FAILED_PRECONDITION.
-    Otherwise, with `local_by_default`, it runs under `accede.local`.
+    Otherwise, with `local_by_default`, which ACCEDE_SAFETY=1 implies, it runs under `accede.local`.
+    A repeat of a call that may have written gets ABORTED, and does not run.
     """
 
     def intercept_service(self, continuation: Any, handler_call_details: Any) -> Any:
@@ -88,18 +91,18 @@ class _Served:
             self._invalid = grpc.StatusCode.FAILED_PRECONDITION, str(error)
         except InvalidXidError as error:
             self._invalid = grpc.StatusCode.INVALID_ARGUMENT, str(error)
-        self._scope.request = details.method
+        self._scope.request, self._target = details.method, f"POST {details.method}"
         self._steps = Resumable(self._scope)
 
     def respond(self, request: Any, context: Any) -> Any:
-        if self._invalid:
-            return context.abort(*self._invalid)
+        if abortion := self._admit(context):
+            return context.abort(*abortion)
         with self._serving(context) as given, self._steps:
             return self._behavior(request, given)
 
     def stream(self, request: Any, context: Any) -> Iterator[Any]:
-        if self._invalid:
-            context.abort(*self._invalid)
+        if abortion := self._admit(context):
+            context.abort(*abortion)
             return
         with self._serving(context) as given:
             with self._steps:
@@ -121,6 +124,21 @@ class _Served:
                     await given.confirm_async()
                 yield response
 
+    def _admit(self, context: Any) -> tuple[grpc.StatusCode, str] | None:
+        """Returns the arguments for `abort`, if the handler must not run."""
+        self._defer_to_outer_layer()
+        return self._abortion(context, ask_permit(self._scope, self._target))
+
+    def _defer_to_outer_layer(self) -> None:
+        if is_served_further_out(self._scope):
+            self._scope, self._steps = Scope(), Resumable(inherited_scope())
+
+    def _abortion(self, context: Any, refusal: str | None) -> tuple[grpc.StatusCode, str] | None:
+        if refusal is None:
+            return self._invalid
+        context.set_trailing_metadata(tuple(refusal_headers(self._scope)))
+        return grpc.StatusCode.ABORTED, refusal
+
     @contextmanager
     def _serving(self, context: Any) -> Iterator[Any]:
         """Gives the context for the handler, and decides the status when that is done."""
@@ -140,8 +158,9 @@ class _Served:
 
     @asynccontextmanager
     async def _serving_async(self, context: Any) -> AsyncIterator[Any]:
-        if self._invalid:
-            await context.abort(*self._invalid)
+        self._defer_to_outer_layer()
+        if abortion := self._abortion(context, await ask_permit_async(self._scope, self._target)):
+            await context.abort(*abortion)
         try:
             if self._scope.xid is None:
                 yield context
@@ -161,7 +180,7 @@ class _Ending(Verdict):
 
     def __init__(self, scope: Scope, context: Any) -> None:
         super().__init__(scope)
-        self.status = HeldStatus(context, str(scope.xid))
+        self.status = HeldStatus(context, confirmation(scope))
         self._error: Exception | None = None
 
     def __enter__(self) -> None:

@@ -8,7 +8,7 @@ from typing import Any, NoReturn
 import grpc
 from grpc import aio
 
-from .._headers import JOINED, WRITTEN
+from .._headers import WRITTEN
 
 
 class HeldStatus:
@@ -18,8 +18,8 @@ class HeldStatus:
     handler cannot be asked.
     """
 
-    def __init__(self, context: Any, xid: str) -> None:
-        self._context, self._xid = context, xid
+    def __init__(self, context: Any, confirmation: list[tuple[str, str]]) -> None:
+        self._context, self._confirmation = context, confirmation
         self._has_confirmed = self.has_responded = False
         self._code: grpc.StatusCode | None = None
         self._trailers: Any = ()
@@ -31,7 +31,7 @@ class HeldStatus:
     def send_initial_metadata(self, initial_metadata: Any) -> Any:
         self._has_confirmed = True
         own = _without_written(initial_metadata)
-        return self._context.send_initial_metadata((*own, (JOINED, self._xid)))
+        return self._context.send_initial_metadata((*own, *self._confirmation))
 
     def confirm(self) -> None:
         """Call this just before a message or a success, because headers can be sent only once."""

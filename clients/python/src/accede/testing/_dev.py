@@ -91,7 +91,7 @@ class Dev:
 
 
 def _is_inherited(variable: str) -> bool:
-    return variable == "ACCEDE_CHECKS" or not variable.startswith("ACCEDE_")
+    return variable in ("ACCEDE_SAFETY", "ACCEDE_CHECKS") or not variable.startswith("ACCEDE_")
 
 
 def _binary() -> str:

@@ -49,7 +49,8 @@ class Environment:
     "held" or "xa".
 
     Inside the block, this is the default coordinator, and it calls all of the process's `Actions`
-    on a port of their own, whatever their URL and secret. ACCEDE_CHECKS defaults to `all`.
+    on a port of their own, whatever their URL and secret. ACCEDE_CHECKS defaults to `all`, and
+    ACCEDE_SAFETY stays as it is.
     """
 
     database_url: str

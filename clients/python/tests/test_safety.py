@@ -1,0 +1,270 @@
+"""ACCEDE_SAFETY=1, except for the rule that a call runs once."""
+
+import os
+import socket
+import subprocess
+import sys
+from contextlib import suppress
+from functools import partial
+from pathlib import Path
+from urllib.parse import parse_qsl
+from uuid import uuid4
+
+import django_project  # noqa: F401
+import httpx
+import psycopg
+import pytest
+import requests
+import sqlalchemy as sa
+import tomllib
+from django.db.transaction import on_commit
+from django.test import override_settings
+from engines import ASYNC, MYSQL_ASYNC, MYSQL_SYNC, SYNC, on_every_driver
+from mysql_support import survive_a_deadlock
+from support import (
+    CONFLICT,
+    DIRECT_URL,
+    HELD_DIRECT_URL,
+    HELD_URL,
+    MYSQL_DIRECT_URL,
+    MYSQL_URL,
+    PROXY_URL,
+    connect,
+    emails,
+    http_server,
+    insert,
+    own_proxy,
+    post,
+    rolled_back,
+    unique,
+)
+
+import accede.asyncpg
+import accede.httpx
+import accede.psycopg
+import accede.requests
+import accede.sqlalchemy
+import accede.wsgi
+from accede._context import current_scope
+from accede.testing import Environment
+
+MANIFEST = tomllib.loads((Path(__file__).parents[1] / "pyproject.toml").read_text())
+
+
+def python(*arguments, cwd=None, **variables):
+    command, environment = [sys.executable, *arguments], {**os.environ, **variables}
+    return subprocess.run(command, cwd=cwd, env=environment, capture_output=True, text=True)
+
+
+def test_an_unknown_level_stops_the_import():
+    assert '"2" is not a level' in python("-c", "import accede", ACCEDE_SAFETY="2").stderr
+
+
+def test_the_level_implies_the_checks_and_offers_no_way_around_them(monkeypatch):
+    keyed = accede.transaction("test", key=unique, database=False)(lambda: 1)
+    monkeypatch.setenv("ACCEDE_CHECKS", "warn")
+    for no_level in ("", "0"):
+        monkeypatch.setenv("ACCEDE_SAFETY", no_level)
+        assert keyed() == 1
+    monkeypatch.setenv("ACCEDE_SAFETY", "1")
+    with pytest.raises(accede.UsageError, match=r"as `request`$"):
+        keyed()
+
+
+@pytest.mark.parametrize(
+    ("install", "new"),
+    [(accede.requests.install, requests.Session), (accede.httpx.install, httpx.Client)],
+)
+def test_a_client_is_strict_unless_its_code_says_otherwise(level, install, new, monkeypatch):
+    @accede.transaction("test")
+    def call(**options):
+        with install(new(), **options) as client:
+            client.post(url)
+
+    monkeypatch.setenv("no_proxy", "*")
+    with http_server(lambda *request: (404, {}, "")) as url:
+        call(strict=False)
+        call(allow=[404])
+        with pytest.raises(accede.RolledBackError, match="404"):
+            call()
+
+
+@pytest.mark.parametrize(
+    ("options", "expected"), [({}, True), ({"local_by_default": False}, False)]
+)
+def test_a_request_is_local_unless_its_code_says_otherwise(level, options, expected):
+    app = accede.wsgi.XidMiddleware(lambda *_: [current_scope().is_local], **options)
+    assert app({"REQUEST_METHOD": "POST"}, None) == [expected]
+
+
+def test_djangos_commit_hooks_wait_unless_the_settings_say_otherwise(level):
+    ran = []
+    with rolled_back():
+        on_commit(lambda: ran.append("default"))
+        with override_settings(ACCEDE_DEFER_ON_COMMIT=False):
+            on_commit(lambda: ran.append("opted out"))
+    assert ran == ["opted out"]
+
+
+@pytest.mark.parametrize(
+    ("url", "direct_url", "mode"),
+    [
+        (PROXY_URL, DIRECT_URL, "at"),
+        (HELD_URL, HELD_DIRECT_URL, "held"),
+        (MYSQL_URL, MYSQL_DIRECT_URL, "at"),
+    ],
+    ids=["at", "held", "mysql"],
+)
+def test_a_pool_whose_url_says_local_returns_to_that(level, url, direct_url, mode):
+    def write(url, email):
+        with engines[url].begin() as connection:
+            connection.exec_driver_sql(insert(prefix + email))
+
+    prefix = unique()
+    # Held sessions run as the role in the proxy's URL.
+    with own_proxy(direct_url.replace("postgres@", "app@"), "--mode", mode) as port:
+        if url == MYSQL_URL:
+            plain = sa.make_url(url).set(drivername="mysql+pymysql", port=port)
+            local = plain.set(username=f"{plain.username}~local")
+        else:
+            plain = sa.make_url(url).set(drivername="postgresql+psycopg", port=port)
+            local = plain.set(query={"options": "-c accede.xid=local"})
+        engines = {it: accede.sqlalchemy.install(sa.create_engine(it)) for it in (plain, local)}
+        with pytest.raises(sa.exc.DBAPIError):
+            write(plain, "lost")
+        write(local, "before")
+        with rolled_back():
+            write(local, "undone")
+        with engines[local].begin() as connection:
+            assert accede.sqlalchemy.record(connection, str(uuid4()), "jobs")
+        write(local, "after")
+        for engine in engines.values():
+            engine.dispose()
+    assert emails(prefix, direct_url) == {"before", "after"}
+
+
+def check_retry(engine, prefix):
+    def attempt(emails, commits):
+        with engine.connect() as connection:
+            connection.exec_driver_sql(insert(prefix + emails.pop()))
+            if commits:
+                connection.commit()
+            if emails:
+                raise psycopg.errors.SerializationFailure
+            connection.commit()
+
+    with accede.transaction("test"):
+        accede.retry(partial(attempt, ["earlier"], commits=True))
+        accede.retry(partial(attempt, ["second", "first"], commits=False))
+    with (
+        pytest.raises(accede.RolledBackError, match="cannot repeat a write"),
+        accede.transaction("test"),
+        pytest.raises(psycopg.errors.SerializationFailure),
+    ):
+        accede.retry(partial(attempt, ["twice", "once"], commits=True))
+    url = MYSQL_DIRECT_URL if engine.name == "mysql" else DIRECT_URL
+    assert emails(prefix, url) == {"earlier", "second"}
+
+
+test_retry_repeats_only_what_has_committed_nothing = pytest.mark.usefixtures("level")(
+    on_every_driver(check_retry, drivers=SYNC + ASYNC + MYSQL_SYNC + MYSQL_ASYNC)
+)
+
+
+@pytest.mark.parametrize("url", [PROXY_URL, HELD_URL], ids=["at", "held"])
+def test_only_the_outer_retry_has_committed_the_write_before_an_inner_one(level, url):
+    def inner():
+        with connection.transaction():
+            connection.execute(conflicts.pop() if conflicts else insert(unique()))
+
+    def outer():
+        connection.execute(insert(unique()))
+        accede.retry(inner)
+        connection.execute(CONFLICT)
+
+    conflicts = [CONFLICT]
+    with (
+        connect(url, autocommit=True) as connection,
+        pytest.raises(accede.RolledBackError, match="cannot repeat a write"),
+        accede.transaction("test"),
+        suppress(psycopg.errors.SerializationFailure),
+    ):
+        accede.retry(outer)
+    assert not conflicts
+
+
+def test_retry_survives_a_deadlock_on_mysql(level):
+    def run(statements):
+        with engine.begin() as connection:
+            for statement in statements:
+                connection.exec_driver_sql(statement)
+
+    url = sa.make_url(MYSQL_URL).set(drivername="mysql+pymysql")
+    engine = accede.sqlalchemy.install(sa.create_engine(url, poolclass=sa.NullPool))
+    survive_a_deadlock(run, accede.transaction("test")(accede.retry))
+
+
+def test_a_key_without_a_database_is_refused_before_the_begin(level, monkeypatch):
+    monkeypatch.setattr("accede._answers.has_hooked", lambda: False)
+    keyed = partial(accede.transaction, "test", key=unique(), request=1)
+    assert keyed(database=False)(lambda: 1)() == 1
+    monkeypatch.setattr("accede._transaction.begin", None)
+    with pytest.raises(accede.UsageError, match=r"hook one.*database=False"):
+        keyed()(lambda: 1)()
+
+
+def test_each_call_describes_its_process_also_after_a_fork(tmp_path):
+    def respond(path, headers, request):
+        described.append(dict(parse_qsl(headers["accede-process"])))
+        return 200, {}, post(path, request).json()
+
+    (tmp_path / "süß.py").write_text("""if True:
+        import os, accede
+        os.chdir("/")
+        if child := os.fork():
+            os.waitpid(child, 0)
+            os.environ.update(OTEL_SERVICE_NAME="&" * 101, ACCEDE_SAFETY="1")
+        with accede.transaction("test"):
+            print(os.getpid(), flush=True)
+    """)
+    described = []
+    with http_server(respond) as address:
+        variables = {"ACCEDE_COORDINATOR": address, "OTEL_SERVICE_NAME": ""}
+        child, parent = python("süß.py", cwd=tmp_path, **variables).stdout.split()
+    assert all(it.pop("uptime_ms").isdecimal() for it in described)
+    same = {"library": "python", "version": MANIFEST["project"]["version"]}
+    same["host"] = socket.gethostname()
+    assert described == [
+        *[{**same, "safety": "0", "name": f"{tmp_path.name}/süß.py", "pid": child}] * 2,
+        *[{**same, "safety": "1", "name": "&" * 100, "pid": parent}] * 2,
+    ]
+
+
+@pytest.mark.parametrize(
+    ("safety", "middleware", "flags", "found"),
+    [
+        ("1", [], [], "accede.E001"),
+        ("1", ["accede.django.XidMiddleware"], [], None),
+        ("0", [], [], None),
+        ("0", ["os.getpid", "missing.Middleware"], ["--deploy"], "accede.W001"),
+    ],
+)
+def test_djangos_check_reports_a_missing_middleware(tmp_path, safety, middleware, flags, found):
+    settings = f"SECRET_KEY = 'a'\nINSTALLED_APPS = ['accede.django']\nMIDDLEWARE = {middleware}"
+    (tmp_path / "own.py").write_text(settings)
+    check = ["-m", "django", "check", "--settings", "own", "--fail-level", "WARNING", *flags]
+    result = python(*check, cwd=tmp_path, ACCEDE_SAFETY=safety)
+    assert found in result.stderr if found else result.returncode == 0, result.stderr
+
+
+def test_the_test_environment_passes_the_level_on(level, monkeypatch):
+    monkeypatch.setenv("ACCEDE_BIN", os.environ["ACCEDE_TEST_DAEMON"])
+    with (
+        Environment(f"{DIRECT_URL.rpartition('/')[0]}/{unique()}", mode="held") as environment,
+        accede.psycopg.install(psycopg.connect(environment.database_url)) as connection,
+    ):
+        with accede.local(), connection.transaction():
+            connection.execute("CREATE TABLE customer (email text PRIMARY KEY)")
+        with pytest.raises(psycopg.Error, match="accede"), connection.transaction():
+            connection.execute(insert("lost"))
+    assert os.environ["ACCEDE_SAFETY"] == "1"
