@@ -1,4 +1,7 @@
-"""An order that takes stock, charges a card and sends an email: all of it, or none."""
+"""An order that takes stock, charges a card and sends an email: all of it, or none.
+
+Run it with ACCEDE_SAFETY=1.
+"""
 
 import logging
 import os
@@ -20,7 +23,6 @@ THREADS = 32
 
 engine = create_engine(
     make_url(os.environ["DATABASE_URL"]).set(drivername="postgresql+psycopg"),
-    connect_args={"options": "-c accede.xid=required"},
     pool_size=THREADS,
     pool_pre_ping=True,
 )

@@ -1,4 +1,7 @@
-"""The booking service: books a room and charges the wallet service, in one global transaction."""
+"""The booking service: books a room and charges the wallet service, in one global transaction.
+
+Run it with ACCEDE_SAFETY=1.
+"""
 
 import logging
 import os
@@ -14,14 +17,14 @@ import accede.requests
 import accede.sqlalchemy
 
 # The proxy's address. Used unless `DATABASE_URL` is set.
-DEFAULT_DATABASE = "postgres://postgres@127.0.0.1:6544/booking?options=-c%20accede.xid%3Drequired"
+DEFAULT_DATABASE = "postgres://postgres@127.0.0.1:6544/booking"
 HOST, PORT = "127.0.0.1", 8082
 WALLET = "http://127.0.0.1:8081"
 
 url = make_url(os.environ.get("DATABASE_URL", DEFAULT_DATABASE))
 engine = create_engine(url.set(drivername="postgresql+psycopg"), pool_pre_ping=True)
 accede.sqlalchemy.install(engine)
-http = accede.requests.install(requests.Session(), strict=True)
+http = accede.requests.install(requests.Session())
 
 app = Flask(__name__)
 app.response_class.default_mimetype = "text/plain"

@@ -1,4 +1,4 @@
-"""The wallet service: keeps the guests' balances."""
+"""The wallet service: keeps the guests' balances. Run it with ACCEDE_SAFETY=1."""
 
 import logging
 import os
@@ -12,7 +12,7 @@ import accede.sqlalchemy
 import accede.wsgi
 
 # The proxy's address. Used unless `DATABASE_URL` is set.
-DEFAULT_DATABASE = "postgres://postgres@127.0.0.1:6543/wallet?options=-c%20accede.xid%3Drequired"
+DEFAULT_DATABASE = "postgres://postgres@127.0.0.1:6543/wallet"
 HOST, PORT = "127.0.0.1", 8081
 
 url = make_url(os.environ.get("DATABASE_URL", DEFAULT_DATABASE))

@@ -46,13 +46,15 @@ class Steps:
         self.done += 1
         if observer := self.order["observer"]:
             step = {"xid": accede.current_xid(), "name": service, "number": self.done}
-            post(f"{observer}/reached", {"reference": self.order["reference"], **step})
+            # The observer takes no part in the transaction.
+            with accede.local():
+                post(f"{observer}/reached", {"reference": self.order["reference"], **step})
         return number
 
 
 def post(url: str, body: dict[str, Any]) -> str:
     """Sends the current transaction's XID along. Any error status rolls that transaction back."""
-    with accede.requests.install(requests.Session(), strict=True) as session:
+    with accede.requests.install(requests.Session()) as session:
         # The services are local, whatever HTTP_PROXY says.
         session.trust_env = False
         answer = session.post(url, json=body, timeout=CALL_TIMEOUT_S)
