@@ -140,6 +140,7 @@ func (c *Client) post(ctx context.Context, address, method string, body []byte, 
 	request.Header.Set("Content-Type", "application/json")
 	// A begin then shares the fsync of the transaction's first request.
 	request.Header.Set("Accede-Begin", "early")
+	request.Header.Set("Accede-Process", describeProcess())
 	token, err := c.config.token()
 	if err != nil {
 		return reply{}, err

@@ -60,13 +60,13 @@ func WithXID(ctx context.Context, xid XID) context.Context {
 }
 
 // Suspend returns a context that belongs to no transaction. It keeps the deadline and values of ctx.
-// With accede.xid=required its writes are refused, unlike those under [Local].
+// A proxy that requires a transaction refuses its writes, unlike those under [Local].
 func Suspend(ctx context.Context) context.Context {
 	return scope.StepOut(ctx, scope.Suspended, scope.From(ctx))
 }
 
-// Local returns a context for writes that belong to no global transaction, even inside one. They pass
-// accede.xid=required, and their commit waits for undecided rows. It fails with SQLSTATE 40001 if
+// Local returns a context for writes that belong to no global transaction, even inside one. They pass a proxy
+// that requires a transaction, and their commit waits for undecided rows. It fails with SQLSTATE 40001 if
 // such a row is rolled back; see [Retry]. Calls to other services carry no XID.
 func Local(ctx context.Context) context.Context {
 	return scope.StepOut(ctx, scope.Local, scope.From(ctx))

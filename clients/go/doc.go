@@ -1,9 +1,10 @@
 // Package accede runs global transactions and carries them between services.
 //
 // [Transaction] begins and ends a transaction. Its [XID] travels in a [context.Context]:
-// [StrictTransport] adds it to outgoing requests, [Middleware] reads it from incoming ones, and the
+// [Transport] adds it to outgoing requests, [Middleware] reads it from incoming ones, and the
 // packages [accede/accedepgx] and [accede/accedesql] pass it to `accede proxy`, which records how to
 // undo each write. [Local] marks the writes that belong to no global transaction.
+// Run the service and the proxy with ACCEDE_SAFETY=1.
 //
 // [Publish] and [Receive] send and handle reliable messages, and [AfterCommit] defers other work
 // until the transaction has committed. [Define] adds calls that are confirmed or canceled with the

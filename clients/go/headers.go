@@ -22,20 +22,25 @@ const (
 	RollBackOnlyHeader = "x-accede-rollback-only"
 	// JoinedHeader has the XID in each response to a request that has joined its transaction.
 	JoinedHeader = scope.JoinedHeader
+	// CallHeader has the id that keeps a call from running twice. A response repeats it beside the [JoinedHeader].
+	CallHeader = scope.CallHeader
 	// Seata's clients send this header instead. It is accepted, but never sent.
 	seataHeader = "tx_xid"
+
+	maxCallIDBytes = 64
 )
 
 // SetHeaders makes a request with these headers part of the transaction of ctx. Under [Local] it
 // removes the headers of any transaction, and outside a transaction it changes nothing. Use it for a
-// client that takes no [http.RoundTripper].
+// client that takes no [http.RoundTripper]. It sets no [CallHeader], so that client must not repeat a call.
 func SetHeaders(ctx context.Context, headers http.Header) {
 	s := scope.Known(ctx)
 	if !decidesHeaders(s) {
 		return
 	}
 	for given := range headers {
-		if name := strings.ToLower(given); name == Header || name == DeadlineHeader || name == seataHeader || name == scope.LostHeader {
+		switch strings.ToLower(given) {
+		case Header, DeadlineHeader, CallHeader, seataHeader, scope.LostHeader:
 			delete(headers, given)
 		}
 	}
@@ -73,6 +78,20 @@ func readXID(headers http.Header) (XID, error) {
 			}
 			found = xid
 		}
+	}
+	return found, nil
+}
+
+// readCallID returns "" if there is none.
+func readCallID(headers http.Header) (found string, err error) {
+	for _, value := range headerValues(headers, CallHeader) {
+		id := strings.TrimSpace(value)
+		isVisible := !strings.ContainsFunc(id, func(r rune) bool { return r <= ' ' || r > '~' })
+		if id == "" || len(id) > maxCallIDBytes || !isVisible || (found != "" && found != id) {
+			return "", fmt.Errorf("header %s: %.80q is not the one id of a call: expected 1 to %d visible ASCII characters",
+				CallHeader, value, maxCallIDBytes)
+		}
+		found = id
 	}
 	return found, nil
 }

@@ -56,7 +56,7 @@ func WithDatabase(db Database) Option {
 }
 
 // WithoutDatabase leaves the key of [WithKey] to the coordinator, which by default forgets it after ten
-// minutes. So it is in a process that has hooked no database.
+// minutes. A process that has hooked no database needs this option with ACCEDE_SAFETY=1, and otherwise implies it.
 func WithoutDatabase() Option {
 	return func(o *options) { o.key.db, o.key.hasNoDB = nil, true }
 }
@@ -107,6 +107,10 @@ func (o keyOptions) resolve(name string) (*key, error) {
 	if o.db == nil && !o.hasNoDB {
 		if o.db, err = database.Default(); err != nil {
 			return nil, err
+		}
+		if o.db == nil && checks.HasLevel() {
+			return nil, errors.New("its key has no database, so a late duplicate would run again; hook a pool or pass " +
+				"WithDatabase, or pass WithoutDatabase if the coordinator's memory of ten minutes is enough")
 		}
 	}
 	id := "accede-key\x00" + name + "\x00" + *o.text

@@ -1,12 +1,15 @@
 package accede
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"log/slog"
 	"net/http"
 	"runtime/debug"
+	"strings"
 
+	"accede/internal/checks"
 	"accede/internal/scope"
 )
 
@@ -19,8 +22,11 @@ type Middleware struct {
 	// LocalByDefault runs a request without an XID under [Local]. That includes the goroutines that
 	// outlive it. While a [Transaction] runs, the request's own context counts as one that has lost the XID. So does
 	// that of a request from a strict client which was in no transaction, nor under Local or Suspend.
+	// ACCEDE_SAFETY=1 implies it.
 	LocalByDefault bool
-	// Client registers actions, rolls back after a failure, and asks for the outcomes that hooks wait for.
+	// NoLocalByDefault turns LocalByDefault off, even with ACCEDE_SAFETY=1.
+	NoLocalByDefault bool
+	// Client starts calls, registers actions, rolls back after a failure, and asks for the outcomes that hooks wait for.
 	// If it is nil, the [DefaultClient] does.
 	Client *Client
 }
@@ -34,12 +40,15 @@ func StrictHandler(next http.Handler) http.Handler { return Middleware{Strict: t
 // Handler wraps a handler of net/http. It responds with 400 if the headers are malformed or name two
 // transactions, and with 503 if the time runs out at the gate of a connection pool.
 //
+// A request that may write and has a [CallHeader] runs only if the coordinator confirms that no earlier
+// attempt of that call can have written. Otherwise the response is 424.
+//
 // Under an XID, it holds the response until next has returned. It replaces a success by 424 if work is
 // still pending, a write was lost after the response was written, the transaction is rollback-only,
 // or next panics. An error response is kept, and gets the [RollBackOnlyHeader].
 //
 // After a write, a 5xx, 408, 429 or panic rolls the transaction back before the response leaves. With
-// ACCEDE_CHECKS=all, so does any other error status. It becomes 424 unless the coordinator confirms that.
+// ACCEDE_SAFETY=1, so does any other error status. It becomes 424 unless the coordinator confirms that.
 // [SafeToRepeat] exempts a request.
 //
 // A body over 1 MiB, an event stream and a hijacked connection are released early.
@@ -62,7 +71,13 @@ func (m Middleware) Handler(next http.Handler) http.Handler {
 		}
 		defer s.Hooks.Watch()
 		defer s.End()
+		endCall, mayRun := startCall(s, r.Method, r.URL.EscapedPath())
+		defer endCall()
 		ctx, held := holdResponse(ctx, w, r, s)
+		if !mayRun {
+			held.end(true)
+			return
+		}
 		// Without recover, so that a panic keeps its stack.
 		returned := false
 		defer func() {
@@ -82,10 +97,13 @@ func (m Middleware) Handler(next http.Handler) http.Handler {
 // Serve runs one request or message of a server that does not use net/http. Respond after it has
 // returned. The error is that of handle, a [*HeaderError] or an [*IncompleteError]. If handle
 // fails and the transaction must roll back whatever the caller makes of that, both errors are joined.
-// After a write, a panic rolls the transaction back. An error does so only with ACCEDE_CHECKS=all, so call
+// After a write, a panic rolls the transaction back. An error does so only with ACCEDE_SAFETY=1, so call
 // [RollBackOnly] before you return one that the caller may retry. Unless the coordinator confirms the rollback,
 // the result is only the IncompleteError, so that the response is not one that a transport retries.
-// If the context of handle has an XID, put that into the [JoinedHeader] of the response.
+//
+// If the context of handle has an XID, put that into the [JoinedHeader] of the response, and copy the request's
+// [CallHeader]. A repeat of a call is an IncompleteError, and handle does not run. To tell a redirect from a repeat,
+// pass the request's method and path among the headers, as ":method" and ":path".
 func (m Middleware) Serve(ctx context.Context, headers http.Header, handle func(context.Context) error) (err error) {
 	ctx = scope.WithLocals(ctx)
 	s, isNew, err := m.scopeFor(ctx, headers, false)
@@ -101,7 +119,14 @@ func (m Middleware) Serve(ctx context.Context, headers http.Header, handle func(
 	}
 	defer s.Hooks.Watch()
 	defer s.End()
+	path, _, _ := strings.Cut(headers.Get(":path"), "?")
+	endCall, mayRun := startCall(s, cmp.Or(headers.Get(":method"), http.MethodPost), cmp.Or(path, "/"))
+	defer endCall()
 	defer s.Finish()
+	if !mayRun {
+		slog.WarnContext(ctx, "accede: refused a call", "xid", s.Hex(), "reason", s.RollBackReason())
+		return concludeSuccess(s, false)
+	}
 	if err := s.PoolUser.Reserve(ctx); err != nil {
 		return &IncompleteError{XID(s.XID), err.Error()}
 	}
@@ -139,6 +164,7 @@ func (m Middleware) scopeFor(ctx context.Context, headers http.Header, isSafe bo
 	xid, err := readXID(headers)
 	// Middleware for one route may run inside that for all routes.
 	outer := scope.Original(ctx)
+	isLocal := outer.Is(scope.Local) || (!m.NoLocalByDefault && (m.LocalByDefault || checks.HasLevel() || outer.IsLocal()))
 	switch {
 	case err != nil:
 		return nil, false, &HeaderError{err.Error()}
@@ -148,18 +174,21 @@ func (m Middleware) scopeFor(ctx context.Context, headers http.Header, isSafe bo
 	case xid == 0 && m.Strict && !isSafe:
 		return nil, false, &HeaderError{"this service requires a transaction, and the request has no header " + Header +
 			"; nothing was done. Make the call inside a transaction, with a client that sends the header"}
-	case xid == 0 && (m.LocalByDefault || outer.IsLocal()) && len(headerValues(headers, scope.LostHeader)) == 0:
+	case xid == 0 && isLocal && len(headerValues(headers, scope.LostHeader)) == 0:
 		return &scope.Scope{Kind: scope.LocalByDefault, IsSafe: isSafe && !outer.Is(scope.Local)}, true, nil
 	case xid == 0:
 		return nil, false, nil
 	case outer.MustBeJoined() && outer.Kind == scope.Request && XID(outer.XID) == xid:
 		return outer, false, nil
 	}
-	deadline, err := readDeadline(headers)
-	if err != nil {
+	deadline, deadlineErr := readDeadline(headers)
+	callID, callErr := readCallID(headers)
+	if err := cmp.Or(deadlineErr, callErr); err != nil {
 		return nil, false, &HeaderError{err.Error()}
 	}
-	return newScope(scope.Request, xid, deadline, m.Client), true, nil
+	s := newScope(scope.Request, xid, deadline, m.Client)
+	s.CallID = callID
+	return s, true, nil
 }
 
 func isSafe(method string) bool {

@@ -24,6 +24,8 @@ const (
 	methodReleaseLock    = "Locks/Release"
 	methodBeginUnderLock = "Locks/Begin"
 	methodReportPool     = "Pools/Report"
+	methodStartCall      = "Calls/Start"
+	methodReleaseCall    = "Calls/Release"
 )
 
 // reply has the fields of all responses that this package reads.
@@ -31,7 +33,7 @@ type reply struct {
 	XID       uint64 `json:"xid,string"`
 	Status    string
 	Decision  string
-	Reason    struct{ Code, Detail string }
+	Reason    replyReason
 	Retryable bool
 	Hidden    bool // it has committed, but the rows of a held session are not visible yet
 
@@ -53,15 +55,29 @@ type reply struct {
 	Holders   []string
 	Contended *bool
 
+	Granted bool
+
 	Refusal string
 	Message string
+}
+
+// replyReason says why a transaction has rolled back. For a call that is not granted, it is only a text.
+type replyReason struct{ Code, Detail string }
+
+func (r *replyReason) UnmarshalJSON(content []byte) error {
+	if content[0] == '"' {
+		return json.Unmarshal(content, &r.Detail)
+	}
+	return json.Unmarshal(content, (*struct{ Code, Detail string })(r))
 }
 
 // answers reports whether the reply has the field that the method always returns.
 func (r reply) answers(method string) bool {
 	switch method {
-	case methodEndAction, methodReleaseLock:
+	case methodEndAction, methodReleaseLock, methodReleaseCall:
 		return true
+	case methodStartCall:
+		return r.Granted || r.Reason.Detail != ""
 	case methodAddAction:
 		return r.Branch != 0
 	case methodReportPool:

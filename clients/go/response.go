@@ -43,7 +43,7 @@ func holdResponse(ctx context.Context, w http.ResponseWriter, r *http.Request, s
 	if ctx.Value(http.ServerContextKey) != nil && r.Context().Done() != nil {
 		s.Responded = ctx.Done()
 	}
-	w.Header().Set(JoinedHeader, s.Hex())
+	s.Confirm(w.Header().Set)
 	return ctx, &heldResponse{outer: w, request: r, scope: s, cancel: cancel, before: w.Header().Clone()}
 }
 
@@ -70,8 +70,8 @@ func (h *heldResponse) WriteHeader(status int) {
 		}
 	default:
 		h.status, h.header = status, h.Header().Clone()
-		// Again, because a handler that forwards the request adds the header of the next service.
-		h.header.Set(JoinedHeader, h.scope.Hex())
+		// Again, because a handler that forwards the request adds the headers of the next service.
+		h.scope.Confirm(h.header.Set)
 		if status < http.StatusBadRequest {
 			h.scope.Promise(scope.Forever)
 		}

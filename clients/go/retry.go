@@ -29,7 +29,8 @@ const (
 // also stops when ctx ends or the transaction is rollback-only. Inside a transaction, it drops the
 // [AfterCommit] hooks of each attempt that fails. A conflict in an attempt that has called an action,
 // or another service through a strict client, is not retried, and makes the transaction rollback-only.
-// GET, HEAD, OPTIONS and TRACE do not count as such a call. With ACCEDE_CHECKS=all, a lenient client's does.
+// GET, HEAD, OPTIONS and TRACE do not count as such a call. With ACCEDE_SAFETY=1, the same holds after a lenient
+// client's call, and after a write that has committed to a global transaction.
 // On MySQL, a text with several statements is not repeated if one of its writes may have committed.
 func Retry(ctx context.Context, work func(context.Context) error) error {
 	s, end := scope.From(ctx), time.Now().Add(defaultRetryTime)
@@ -60,6 +61,9 @@ func Retry(ctx context.Context, work func(context.Context) error) error {
 		case attempt.HasActed.Load():
 			return abandonRetry(s, fmt.Errorf("%w (not repeated, because its action or its call to another service would "+
 				"take effect twice; call that outside Retry)", err))
+		case attempt.HasCommitted.Load() && checks.HasLevel():
+			return abandonRetry(s, fmt.Errorf("%w (not repeated, because a write that it has committed would take effect "+
+				"twice; give each local transaction a Retry of its own)", err))
 		case attempt.HasCalledLeniently.Load():
 			if refusal := checks.RepeatedCall.Trip(repeatsCall); refusal != nil {
 				return abandonRetry(s, fmt.Errorf("%w; %w", err, refusal))

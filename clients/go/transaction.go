@@ -177,6 +177,8 @@ func (c *Client) run(ctx context.Context, name string, work func(context.Context
 	end.answer, err = c.commit(context.WithoutCancel(ctx), XID(s.XID), result)
 	if s.HasActed.Load() && end.answer.outcome() != RolledBack {
 		scope.AttemptOf(ctx).Act()
+	} else if s.HasWritten() && end.answer.outcome() != RolledBack {
+		scope.AttemptOf(ctx).Commit()
 	}
 	return err
 }

@@ -7,35 +7,54 @@ import (
 	"net/url"
 	"slices"
 
+	"accede/internal/checks"
 	"accede/internal/scope"
 )
 
 // Transport returns a RoundTripper that sends the XID and deadline of each request's context. If base
-// is nil, it uses [http.DefaultTransport]. Only a response with the [RollBackOnlyHeader] makes the
-// transaction roll back, so prefer [StrictTransport].
+// is nil, it uses [http.DefaultTransport]. With ACCEDE_SAFETY=1 it works as [StrictTransport] does, and
+// otherwise as [LenientTransport].
 func Transport(base http.RoundTripper) http.RoundTripper {
-	if base == nil {
-		base = http.DefaultTransport
-	}
-	return transport{base}
+	return defaultTransport{newTransport(base)}
 }
+
+// LenientTransport is like [Transport], but at any level only a response with the [RollBackOnlyHeader]
+// makes the transaction roll back.
+func LenientTransport(base http.RoundTripper) http.RoundTripper { return newTransport(base) }
 
 // StrictTransport is like [Transport], but a failed call makes the transaction roll back, even if the
 // application ignores it. A call has failed if its status is 400 or more and not among the allowed
 // ones, if its response has the [RollBackOnlyHeader], if there is no response, or if the body breaks off.
-// Responses and errors are not changed, except that with ACCEDE_CHECKS=all, a call that may write returns
-// an error if its success lacks the [JoinedHeader].
+// Responses and errors are not changed, except that with ACCEDE_SAFETY=1, a call that may write returns
+// an error if its success lacks the [JoinedHeader] or the [CallHeader].
 //
 // Once the function has returned or the request has been answered, it refuses every method except GET,
 // HEAD, OPTIONS and TRACE, unless the call has waited for a commit; see [Client.Transaction].
 //
 // base may retry after a 5xx, 408 or 429, because a service that sends one after a write rolls the transaction
-// back itself. It must not repeat a request that may write and got no response.
+// back itself. Without ACCEDE_SAFETY=1, it must not repeat a request that may write and got no response.
 func StrictTransport(base http.RoundTripper, allow ...int) http.RoundTripper {
-	return strictTransport{Transport(base).(transport), slices.Clone(allow)}
+	return strictTransport{newTransport(base), slices.Clone(allow)}
+}
+
+// defaultTransport chooses for each request, because a global client is made before main can set the level.
+type defaultTransport struct{ transport }
+
+func (t defaultTransport) RoundTrip(r *http.Request) (*http.Response, error) {
+	if checks.HasLevel() {
+		return strictTransport{transport: t.transport}.RoundTrip(r)
+	}
+	return t.transport.RoundTrip(r)
 }
 
 type transport struct{ base http.RoundTripper }
+
+func newTransport(base http.RoundTripper) transport {
+	if base == nil {
+		base = http.DefaultTransport
+	}
+	return transport{base}
+}
 
 func (t transport) RoundTrip(r *http.Request) (*http.Response, error) {
 	if err := scope.Await(r.Context()); err != nil {
@@ -45,28 +64,36 @@ func (t transport) RoundTrip(r *http.Request) (*http.Response, error) {
 	if s.HasXID() && !isSafe(methodOf(r)) {
 		scope.AttemptOf(r.Context()).CallLenientlyIn(s)
 	}
-	response, err := t.send(r)
+	response, _, err := t.send(r)
 	if err == nil && s.HasXID() {
 		answer(s.LenientCall(callName(r)), response, true)
 	}
 	return response, err
 }
 
-func (t transport) send(r *http.Request) (*http.Response, error) {
+func (t transport) send(r *http.Request) (response *http.Response, callID string, err error) {
 	s := scope.From(r.Context())
+	if !isSafe(methodOf(r)) {
+		var sent func()
+		callID, sent = s.IdentifyCall(r.Header.Values(CallHeader))
+		defer sent()
+	}
 	if decidesHeaders(s) {
 		r = clone(r)
 		SetHeaders(r.Context(), r.Header)
 	}
 	if !s.HasXID() {
-		return t.base.RoundTrip(r)
+		response, err = t.base.RoundTrip(r)
+		return response, "", err
+	}
+	if callID != "" {
+		r.Header.Set(CallHeader, callID)
 	}
 	answered := s.NoteCall(!isSafe(methodOf(r)))
-	response, err := t.base.RoundTrip(r)
-	if err == nil {
+	if response, err = t.base.RoundTrip(r); err == nil {
 		answered(response.Header.Values(scope.WrittenHeader))
 	}
-	return response, err
+	return response, callID, err
 }
 
 // notSent closes the body, as a RoundTripper must even if it fails.
@@ -121,7 +148,8 @@ func (t strictTransport) RoundTrip(r *http.Request) (*http.Response, error) {
 		r.Header.Set(scope.LostHeader, scope.LostValue)
 	}
 	if !s.HasXID() {
-		return t.send(r)
+		response, _, err := t.send(r)
+		return response, err
 	}
 	call, err := s.StartCall(callName(r), !isSafe(methodOf(r)))
 	if err != nil {
@@ -131,7 +159,7 @@ func (t strictTransport) RoundTrip(r *http.Request) (*http.Response, error) {
 	if !isSafe(methodOf(r)) {
 		scope.AttemptOf(r.Context()).ActIn(s)
 	}
-	response, err := t.send(r)
+	response, callID, err := t.send(r)
 	switch {
 	case err != nil && r.Context().Err() != nil:
 		call.Fail("timed out or was canceled")
@@ -145,7 +173,7 @@ func (t strictTransport) RoundTrip(r *http.Request) (*http.Response, error) {
 			call.CheckAllowed(respondedWith(status), response.Header.Values(scope.WrittenHeader))
 		}
 		if isSuccess(status) && !isSafe(methodOf(r)) {
-			if err := call.CheckJoined(response.Header.Values(JoinedHeader)); err != nil {
+			if err := call.CheckJoined(callID, response.Header.Values); err != nil {
 				if response.Body != nil {
 					response.Body.Close()
 				}

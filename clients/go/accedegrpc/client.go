@@ -23,11 +23,11 @@ import (
 // its error. So does a stream that has not been read to its end. Once the function has returned or the
 // request has been answered, they refuse every call with FAILED_PRECONDITION, unless it has waited for a commit.
 //
-// With ACCEDE_CHECKS=all, a success without the [accede.JoinedHeader] becomes FAILED_PRECONDITION too.
+// With ACCEDE_SAFETY=1, a success without the [accede.JoinedHeader] or the [accede.CallHeader] becomes FAILED_PRECONDITION too.
 //
 // A later interceptor may retry after a code that counts as a 5xx, such as UNAVAILABLE or RESOURCE_EXHAUSTED but
 // not ABORTED, because a server that sends one after a write rolls the transaction back itself.
-// It must not repeat a call that got no answer.
+// Without ACCEDE_SAFETY=1, it must not repeat a call that got no answer.
 type Client struct {
 	// Allow lists the codes that do not make the transaction roll back, unless the server requests that.
 	// It has no effect on CANCELED, DEADLINE_EXCEEDED and UNAVAILABLE.
@@ -44,13 +44,13 @@ func (c Client) Unary(
 	ctx context.Context, method string, request, response any, conn *grpc.ClientConn,
 	invoke grpc.UnaryInvoker, opts ...grpc.CallOption,
 ) error {
-	end, err := c.start(ctx, method)
+	ctx, end, err := c.start(ctx, method)
 	if err != nil {
 		return err
 	}
 	var header, trailer metadata.MD
 	opts = append(slices.Clip(opts), grpc.Header(&header), grpc.Trailer(&trailer))
-	err = invoke(c.withMetadata(ctx), method, request, response, conn, opts...)
+	err = invoke(ctx, method, request, response, conn, opts...)
 	return cmp.Or(end(err, header, trailer), err)
 }
 
@@ -58,11 +58,11 @@ func (c Client) Unary(
 func (c Client) Stream(
 	ctx context.Context, desc *grpc.StreamDesc, conn *grpc.ClientConn, method string, open grpc.Streamer, opts ...grpc.CallOption,
 ) (grpc.ClientStream, error) {
-	end, err := c.start(ctx, method)
+	ctx, end, err := c.start(ctx, method)
 	if err != nil {
 		return nil, err
 	}
-	stream, err := open(c.withMetadata(ctx), desc, conn, method, opts...)
+	stream, err := open(ctx, desc, conn, method, opts...)
 	if err != nil {
 		end(err, nil, nil)
 		return nil, err
@@ -77,13 +77,14 @@ func (c Client) Stream(
 // ender takes the result of a call, and returns an error if it refuses a success. Only the first result counts.
 type ender func(err error, header, trailer metadata.MD) error
 
-func (c Client) start(ctx context.Context, method string) (ender, error) {
+// start returns the context with which to send the call.
+func (c Client) start(ctx context.Context, method string) (context.Context, ender, error) {
 	if err := scope.Await(ctx); err != nil {
-		return nil, status.FromContextError(err).Err()
+		return nil, nil, status.FromContextError(err).Err()
 	}
 	s := scope.From(ctx)
 	if !s.HasXID() {
-		return func(error, metadata.MD, metadata.MD) error { return nil }, nil
+		return c.withMetadata(ctx), func(error, metadata.MD, metadata.MD) error { return nil }, nil
 	}
 	name := "the gRPC call " + method
 	call := s.LenientCall(name)
@@ -92,21 +93,27 @@ func (c Client) start(ctx context.Context, method string) (ender, error) {
 	} else {
 		var err error
 		if call, err = s.StartCall(name, true); err != nil {
-			return nil, status.Error(codes.FailedPrecondition, err.Error())
+			return nil, nil, status.Error(codes.FailedPrecondition, err.Error())
 		}
 		scope.AttemptOf(ctx).ActIn(s)
 	}
 	answered := s.NoteCall(true)
+	outgoing, _ := metadata.FromOutgoingContext(ctx)
+	callID, sent := s.IdentifyCall(outgoing.Get(accede.CallHeader))
+	if ctx = c.withMetadata(ctx); callID != "" {
+		ctx = metadata.AppendToOutgoingContext(ctx, accede.CallHeader, callID)
+	}
 	var once sync.Once
-	return func(err error, header, trailer metadata.MD) (refusal error) {
+	return ctx, func(err error, header, trailer metadata.MD) (refusal error) {
 		once.Do(func() {
+			sent()
 			code := status.Code(err)
 			how, written := "ended with "+code.String(), slices.Concat(header.Get(scope.WrittenHeader), trailer.Get(scope.WrittenHeader))
 			answered(written)
 			isAcceptable := c.Lenient || code == codes.OK || (slices.Contains(c.Allow, code) && !slices.Contains(unanswered, code))
 			call.Answered(how, isAcceptable, len(trailer.Get(accede.RollBackOnlyHeader)) > 0)
 			if code == codes.OK && !c.Lenient {
-				if err := call.CheckJoined(header.Get(accede.JoinedHeader)); err != nil {
+				if err := call.CheckJoined(callID, header.Get); err != nil {
 					refusal = status.Error(codes.FailedPrecondition, err.Error())
 				}
 			} else if isAcceptable && !c.Lenient {

@@ -27,9 +27,11 @@ import (
 type Server struct {
 	// Strict refuses a call without an XID, except for gRPC's health checks and reflection.
 	Strict bool
-	// LocalByDefault runs a call without an XID under [accede.Local].
+	// LocalByDefault runs a call without an XID under [accede.Local]. ACCEDE_SAFETY=1 implies it.
 	LocalByDefault bool
-	// Client rolls back after a failure, and asks for the outcomes that hooks wait for.
+	// NoLocalByDefault turns LocalByDefault off, even with ACCEDE_SAFETY=1.
+	NoLocalByDefault bool
+	// Client starts calls, rolls back after a failure, and asks for the outcomes that hooks wait for.
 	// If it is nil, the default client does.
 	Client *accede.Client
 }
@@ -73,6 +75,7 @@ func (s Server) serve(ctx context.Context, method string, handle func(context.Co
 		s.Strict = false
 	}
 	incoming, _ := metadata.FromIncomingContext(ctx)
+	incoming = metadata.Join(metadata.Pairs(":method", http.MethodPost, ":path", method), incoming)
 	// From this copy, so that it does not pass Strict: actions are called back only over HTTP.
 	incoming.Delete("webhook-id")
 	// This stays true if the handler panics, which an outer interceptor may turn into any status.
@@ -94,7 +97,7 @@ func (s Server) serve(ctx context.Context, method string, handle func(context.Co
 		if joined = scope.From(ctx); joined.HasXID() {
 			joined.Name = "the gRPC call " + method
 			// This only fails if an outer interceptor has sent the header.
-			_ = grpc.SetHeader(ctx, metadata.Pairs(accede.JoinedHeader, joined.Hex()))
+			joined.Confirm(func(name, value string) { _ = grpc.SetHeader(ctx, metadata.Pairs(name, value)) })
 		}
 		if failure = handle(ctx); failure == nil {
 			return nil

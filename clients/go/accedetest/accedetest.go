@@ -22,6 +22,7 @@ import (
 // Env is a running `accede dev`. While it runs, the default client and new clients use its coordinator.
 // All [accede.Actions] of the process are served on a port of their own, with its secret instead of theirs.
 // Idempotency keys from before its start do not count. ACCEDE_CHECKS is "all", unless it has a value.
+// `accede dev` gets the process's ACCEDE_SAFETY.
 type Env struct {
 	DatabaseURL string // the database, through the proxy
 	Coordinator string

@@ -16,6 +16,8 @@ type Attempt struct {
 	HasActed atomic.Bool
 	// HasCalledLeniently is set by a call that may write, through a lenient client.
 	HasCalledLeniently atomic.Bool
+	// HasCommitted is set when a write may have committed to a global transaction.
+	HasCommitted atomic.Bool
 	// HasConflicted is set before HasActed is read, so Retry or a goroutine left over from the attempt sees the other.
 	HasConflicted atomic.Bool
 	// IsPartial is set when a text fails after one of its writes may have committed.
@@ -59,6 +61,22 @@ func (a *Attempt) CallLenientlyIn(s *Scope) {
 		if a.runsIn(s) {
 			a.HasCalledLeniently.Store(true)
 		}
+	}
+}
+
+// CommitIn sets HasCommitted in the same attempts as [Attempt.ActIn].
+func (a *Attempt) CommitIn(s *Scope) {
+	for ; a != nil && s.HasXID(); a = a.outer {
+		if a.runsIn(s) {
+			a.HasCommitted.Store(true)
+		}
+	}
+}
+
+// Commit sets HasCommitted in the attempt and all around it, because a whole transaction has ended inside them.
+func (a *Attempt) Commit() {
+	for ; a != nil; a = a.outer {
+		a.HasCommitted.Store(true)
 	}
 }
 

@@ -3,6 +3,7 @@ package scope
 import (
 	"errors"
 	"fmt"
+	"math/rand/v2"
 	"strings"
 
 	"accede/internal/checks"
@@ -17,6 +18,32 @@ const (
 
 // JoinedHeader is how a response confirms the XID.
 const JoinedHeader = "x-accede-joined"
+
+// CallHeader has the id that the repeats of a call share.
+const CallHeader = "x-accede-call"
+
+// Confirm sets the response headers by which the caller knows that a request has joined.
+func (s *Scope) Confirm(set func(name, value string)) {
+	set(JoinedHeader, s.Hex())
+	if s.CallID != "" {
+		set(CallHeader, s.CallID)
+	}
+}
+
+// IdentifyCall returns the id for a call that may write, which is empty without the level. given are the call's
+// values of [CallHeader]. They are stale, unless another hook around this one has set them and awaits their echo.
+func (s *Scope) IdentifyCall(given []string) (id string, sent func()) {
+	if !s.HasXID() || !checks.HasLevel() {
+		return "", func() {}
+	}
+	id = strings.Join(given, ",")
+	if _, isInFlight := s.callIDs.Load(id); isInFlight {
+		return id, func() {}
+	}
+	id = fmt.Sprintf("%016x", rand.Uint64())
+	s.callIDs.Store(id, nil)
+	return id, func() { s.callIDs.Delete(id) }
+}
 
 // ErrFinished is the reason for refusing work in a finished scope.
 var ErrFinished = errors.New("the context's global transaction has ended, or its request has been answered; " +
@@ -66,14 +93,16 @@ func (c *Call) Answered(how string, isAcceptable, isRollBackOnly bool) {
 	}
 }
 
-// CheckJoined takes the values of [JoinedHeader] in a success. An error has made the scope rollback-only.
-func (c *Call) CheckJoined(values []string) error {
-	if hasValue(values, c.scope.Hex()) {
-		return nil
+// CheckJoined takes the call's id, if any, and the headers of its success. An error has made the scope rollback-only.
+func (c *Call) CheckJoined(id string, values func(header string) []string) (err error) {
+	if !hasValue(values(JoinedHeader), c.scope.Hex()) {
+		err = checks.UnconfirmedCall.Trip(c.name + " succeeded without confirming the XID in " + JoinedHeader +
+			", so a rollback may not undo its writes; add the middleware to that service, let gateways pass the " +
+			"x-accede headers, or make the call under Local")
+	} else if id != "" && !hasValue(values(CallHeader), id) {
+		err = errors.New(c.name + " succeeded without confirming its id in " + CallHeader + ", so it may have run " +
+			"twice; upgrade that service's Accede package, and let gateways pass the x-accede- headers")
 	}
-	err := checks.UnconfirmedCall.Trip(c.name + " succeeded without confirming the XID in " + JoinedHeader +
-		", so a rollback may not undo its writes; add the middleware to that service, let gateways pass the " +
-		"x-accede headers, or make the call under Local")
 	if err != nil {
 		c.scope.RollBackOnly(err.Error())
 	}

@@ -41,6 +41,7 @@ type Scope struct {
 	Kind     Kind
 	XID      uint64
 	Name     string // of a request, without secrets
+	CallID   string // of a request, or empty
 	Began    Tick
 	Deadline time.Time // zero if unknown
 	Hooks    *hooks.List
@@ -63,6 +64,7 @@ type Scope struct {
 	// Whether no local transaction has committed since one met a conflict.
 	HasConflict atomic.Bool
 	writes      atomic.Int64 // see NoteWrite
+	callIDs     sync.Map     // of its calls that are in flight
 
 	successor atomic.Pointer[Scope] // replaces it once its late work has learned of the commit
 	hasWarned atomic.Bool

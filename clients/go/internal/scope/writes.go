@@ -23,6 +23,13 @@ func (s *Scope) HasWritten() bool { return s.writes.Load() > 0 }
 // MayBeRepeated reports whether the request has declared its writes idempotent, and has not asked for a rollback.
 func (s *Scope) MayBeRepeated() bool { return s.IsSafeToRepeat.Load() && !s.IsRollBackOnly() }
 
+// IsRepeatHarmless reports whether a finished request is known to have left nothing that a repeat would add to.
+// A repeat would also hide a request for a rollback.
+func (s *Scope) IsRepeatHarmless() bool {
+	// The work comes first, because it notes its writes before it leaves.
+	return len(s.entered()) == 0 && (!s.HasWritten() || s.IsSafeToRepeat.Load()) && s.RollBackReason() == ""
+}
+
 // Written returns the value of [WrittenHeader] for a success or an error.
 func (s *Scope) Written(isError bool) string {
 	if s.HasWritten() && !(isError && s.IsSafeToRepeat.Load()) {

@@ -63,10 +63,11 @@ type Session struct {
 	begunByHand  scope.Tick // when a local transaction that Status does not show may have begun, or zero
 	mayBeAborted bool       // see endAborted
 
-	retractWrite func()       // nil unless the text shows a write in the open local transaction
-	retractJoin  func()       // see presumeWrite
-	announced    string       // the value of writtenParameter
-	lastServed   *scope.Scope // the scope to which a change of that belongs
+	retractWrite func()         // nil unless the text shows a write in the open local transaction
+	retractJoin  func()         // see presumeWrite
+	announced    string         // the value of writtenParameter
+	lastServed   *scope.Scope   // the scope to which a change of that belongs
+	lastAttempt  *scope.Attempt // the attempt of Retry to which it belongs, or nil
 }
 
 // Differs from every setting, because the proxy may have either value after a failed SET.
@@ -120,6 +121,7 @@ func (s *Session) Join(ctx context.Context) error {
 		return err
 	}
 	s.presumeWrite(s.bound)
+	s.lastAttempt = scope.AttemptOf(ctx)
 	return s.checkRawBypass(ctx)
 }
 
@@ -183,7 +185,7 @@ func (s *Session) Release() {
 	s.settleWrite(s.tx == nil)
 	s.forgetTransaction()
 	s.bound, s.status, s.running = nil, Idle, nil
-	s.lastServed = nil
+	s.lastServed, s.lastAttempt = nil, nil
 	s.leaveAll()
 }
 

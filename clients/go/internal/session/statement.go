@@ -72,7 +72,7 @@ func (s *Session) start(ctx context.Context, text string, isPreparing bool) (con
 	if st.kind == rollBack && !isPreparing {
 		s.discard(st.scope, st.began, st.attempt)
 	}
-	s.running = append(s.running, st)
+	s.running, s.lastAttempt = append(s.running, st), st.attempt
 	return context.WithValue(ctx, statementKey{}, st), st, nil
 }
 

@@ -17,13 +17,19 @@ func (st *Statement) follow(err error) {
 	_, isAnnounced := s.conn.Parameter(writtenParameter)
 	wasOpen := s.tx != nil || s.begunByHand != 0
 	isOpen := wasOpen
-	for _, part := range st.parts {
+	for at, part := range st.parts {
 		mayWrite := part.writes() || part == procedure || (part == commit && isUnknown && s.status != Failed)
 		if mayWrite && !hasFailed && !isEmpty && s.retractWrite == nil && !s.isDirect && st.guard == nil {
 			s.retractWrite = st.scope.NoteWrite()
 		}
 		if isOpen = part.leavesOpen(isOpen); !isOpen {
-			s.settleWrite(part != rollBack && !hasFailed && (isUnknown || !isAnnounced))
+			counts := part != rollBack && !hasFailed && (isUnknown || !isAnnounced)
+			// A conflict undoes a whole text, except for the parts before a COMMIT in its middle.
+			isUndone := err != nil && (s.status == Failed || (IsConflict(err) && (part != commit || at == len(st.parts)-1)))
+			if counts && !isUndone && s.retractWrite != nil {
+				st.attempt.CommitIn(st.scope)
+			}
+			s.settleWrite(counts)
 		}
 	}
 	if err != nil && len(st.parts) > 1 {
@@ -64,6 +70,7 @@ func (s *Session) readAnnouncement() {
 	if value, _ := s.conn.Parameter(writtenParameter); value != s.announced {
 		s.announced = value
 		s.lastServed.NoteWrite()
+		s.lastAttempt.CommitIn(s.lastServed)
 	}
 }
 

@@ -27,6 +27,7 @@ var (
 	db       *sql.DB
 	verifier *accede.Verifier
 	client   = &http.Client{Transport: accede.StrictTransport(nil, http.StatusNotFound)}
+	hasLevel = os.Getenv("ACCEDE_SAFETY") == "1"
 )
 
 func inTx(ctx context.Context, work func(*sql.Tx) error) error {
@@ -53,8 +54,8 @@ func balance(ctx context.Context) (amount string, err error) {
 	return amount, err
 }
 
-func post(ctx context.Context, url string, body []byte) error {
-	request, err := http.NewRequestWithContext(ctx, http.MethodPost, url, bytes.NewReader(body))
+func send(ctx context.Context, method, url string, body []byte) error {
+	request, err := http.NewRequestWithContext(ctx, method, url, bytes.NewReader(body))
 	if err != nil {
 		return err
 	}
@@ -95,7 +96,7 @@ func order(_ http.ResponseWriter, r *http.Request) error {
 			if _, err := tx.ExecContext(ctx, insert, r.FormValue("id")); err != nil {
 				return err
 			}
-			return post(ctx, r.FormValue("url"), nil)
+			return send(ctx, http.MethodPost, r.FormValue("url"), nil)
 		})
 	})
 }
@@ -136,8 +137,12 @@ func open(url string) (*sql.DB, error) {
 }
 
 func main() {
+	url := os.Getenv("DATABASE_URL") + "?sslmode=disable"
+	if !hasLevel {
+		url += "&options=-c%20accede.xid%3Drequired"
+	}
 	var err error
-	if db, err = open(os.Getenv("DATABASE_URL") + "?sslmode=disable&options=-c%20accede.xid%3Drequired"); err != nil {
+	if db, err = open(url); err != nil {
 		log.Fatal(err)
 	}
 	if slices.Contains(os.Args, "limited") {
@@ -163,5 +168,5 @@ func main() {
 			}
 		})
 	}
-	log.Fatal(http.ListenAndServe(address, accede.Middleware{LocalByDefault: true}.Handler(routes)))
+	log.Fatal(http.ListenAndServe(address, accede.Middleware{LocalByDefault: !hasLevel}.Handler(routes)))
 }

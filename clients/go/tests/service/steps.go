@@ -167,9 +167,9 @@ func (r *run) step(ctx context.Context, name string, args []any) error {
 		return nil
 	case "fail":
 		return errors.New("the step failed")
-	case "call":
+	case "call", "put":
 		body, _ := json.Marshal(args[1])
-		return post(ctx, args[0].(string), body)
+		return send(ctx, map[string]string{"call": http.MethodPost, "put": http.MethodPut}[name], args[0].(string), body)
 	case "outcome":
 		return r.outcome(ctx, args[0].(string))
 	case "balance":

@@ -1,0 +1,72 @@
+package accede
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"time"
+
+	"accede/internal/scope"
+)
+
+// How long the coordinator may wait for the release of an earlier attempt.
+const releaseWait = 3 * time.Second
+
+// Each release in flight has a slot. A release that finds none is dropped.
+var releaseSlots = make(chan struct{}, 256)
+
+// callAttempt is one arrival of a call, which a transport or a gateway may have repeated.
+type callAttempt struct {
+	XID     uint64 `json:"xid,string"`
+	Call    string `json:"call"`
+	Target  string `json:"target"`
+	Attempt uint64 `json:"attempt,string"`
+}
+
+// startCall asks whether the handler of a request may run. If not, the scope is rollback-only.
+// Call end after the verdict on the response.
+func startCall(s *scope.Scope, method, path string) (end func(), mayRun bool) {
+	if s.CallID == "" || isSafe(method) {
+		return func() {}, true
+	}
+	attempt := callAttempt{s.XID, s.CallID, method + " " + path, rand.Uint64() | 1}
+	client, err := clientOf(s).orDefault()
+	if err == nil {
+		err = attempt.start(client)
+	}
+	if err != nil {
+		// An earlier attempt may have written, so the response must not say that a repeat is harmless.
+		s.NoteWrite()
+		s.RollBackOnly("the handler did not run: " + err.Error())
+		return func() {}, false
+	}
+	return func() {
+		if s.IsRepeatHarmless() {
+			attempt.release(client)
+		}
+	}, true
+}
+
+// start outlasts a caller that has gone away, because only an attempt that knows of its grant can release it.
+func (a callAttempt) start(c *Client) error {
+	answer, err := c.send(context.Background(), methodStartCall, a, retryPolicy{patience: beginPatience, blocks: releaseWait})
+	if err != nil {
+		return fmt.Errorf("cannot learn whether %s repeats an earlier call: %w", a.Target, err)
+	} else if !answer.Granted {
+		return errors.New(answer.Reason.Detail)
+	}
+	return nil
+}
+
+// release lets a repeat pass. If that fails, the repeat is refused, which is safe.
+func (a callAttempt) release(c *Client) {
+	select {
+	case releaseSlots <- struct{}{}:
+		go func() {
+			_, _ = c.call(context.Background(), methodReleaseCall, a, releaseWait)
+			<-releaseSlots
+		}()
+	default:
+	}
+}
