@@ -1,4 +1,5 @@
 // The checkout in Go, with net/http and pgx. ../README.md lists its routes and settings.
+// Run it with ACCEDE_SAFETY=1.
 package main
 
 import (
@@ -9,13 +10,10 @@ import (
 	"log"
 	"net/http"
 	"os"
-	"strings"
 	"time"
 
 	"accede"
 	"accede/accedepgx"
-
-	"github.com/jackc/pgx/v5/pgxpool"
 )
 
 const maxBodyBytes = 64 << 10
@@ -24,22 +22,14 @@ func main() {
 	secret, payments := os.Getenv("WEBHOOK_SECRET"), provider(os.Getenv("PROVIDER_URL"))
 	timeout := must(time.ParseDuration(os.Getenv("ORDER_TIMEOUT") + "s"))
 	actions := must(accede.NewActions(os.Getenv("PUBLIC_URL")+"/accede", secret))
-	orders := shop{must(connect(os.Getenv("DATABASE_URL"))), defineCharge(actions, payments, timeout), timeout}
+	pool := must(accedepgx.NewPool(context.Background(), os.Getenv("DATABASE_URL")))
+	orders := shop{pool, defineCharge(actions, payments, timeout), timeout}
 
 	http.Handle("/accede/", actions)
 	http.Handle("POST /orders", handleOrder(orders))
 	http.Handle("POST /events/order-placed", handlePlaced(must(accede.NewVerifier(secret)), payments))
 	http.HandleFunc("GET /health", func(http.ResponseWriter, *http.Request) {})
 	log.Fatal(http.ListenAndServe("127.0.0.1:"+os.Getenv("PORT"), nil))
-}
-
-// connect makes the proxy refuse a write that has lost its transaction.
-func connect(address string) (*pgxpool.Pool, error) {
-	separator := "?"
-	if strings.Contains(address, "?") {
-		separator = "&"
-	}
-	return accedepgx.NewPool(context.Background(), address+separator+"options=-c%20accede.xid%3Drequired")
 }
 
 func handleOrder(orders shop) http.HandlerFunc {

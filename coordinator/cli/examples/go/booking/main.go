@@ -1,4 +1,5 @@
 // The booking service: books a room and charges the wallet service, in one global transaction.
+// Run it with ACCEDE_SAFETY=1.
 package main
 
 import (
@@ -24,14 +25,14 @@ import (
 
 const (
 	// Used unless DATABASE_URL is set. This is the address of `accede proxy`.
-	defaultDatabase = "postgres://postgres@127.0.0.1:6544/booking?options=-c%20accede.xid%3Drequired"
+	defaultDatabase = "postgres://postgres@127.0.0.1:6544/booking"
 	listen          = "127.0.0.1:8082"
 	wallet          = "http://127.0.0.1:8081"
 )
 
 var (
 	pool   *pgxpool.Pool
-	client = &http.Client{Transport: accede.StrictTransport(nil)}
+	client = &http.Client{Transport: accede.Transport(nil)}
 )
 
 // booking is the body of POST /book.

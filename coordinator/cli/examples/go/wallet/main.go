@@ -1,4 +1,4 @@
-// The wallet service: keeps the guests' balances.
+// The wallet service: keeps the guests' balances. Run it with ACCEDE_SAFETY=1.
 package main
 
 import (
@@ -19,7 +19,7 @@ import (
 
 const (
 	// Used unless DATABASE_URL is set. This is the address of `accede proxy`.
-	defaultDatabase = "postgres://postgres@127.0.0.1:6543/wallet?options=-c%20accede.xid%3Drequired"
+	defaultDatabase = "postgres://postgres@127.0.0.1:6543/wallet"
 	listen          = "127.0.0.1:8081"
 )
 
