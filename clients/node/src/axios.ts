@@ -2,8 +2,14 @@ import { currentScope } from "./context.js";
 import { CONTEXT_HEADER, isSafeMethod } from "./headers.js";
 import { once, wrap } from "./hook.js";
 import { decisionWait } from "./late-work.js";
-import { type ClientOptions, nameOfRequest, OutgoingCall, admitWrite } from "./outgoing-call.js";
-import { hasNoContext, setHeaders } from "./outgoing.js";
+import {
+  admitWrite,
+  type ClientOptions,
+  type HeaderMap,
+  nameOfRequest,
+  OutgoingCall,
+} from "./outgoing-call.js";
+import { hasNoContext } from "./outgoing.js";
 import type { Scope } from "./scope.js";
 
 // The parts of axios that are used here, so that it is not a dependency.
@@ -15,7 +21,7 @@ interface Axios {
 interface Config {
   readonly method?: string;
   readonly signal?: AbortSignal;
-  readonly headers: { set(name: string, value: string): unknown; delete(name: string): unknown };
+  readonly headers: HeaderMap & { delete(name: string): unknown };
 }
 
 interface Response {
@@ -44,14 +50,14 @@ const WITHOUT_CONTEXT: Interceptor = {
 export function instrumentAxios<T extends Axios>(axios: T, options: ClientOptions = {}): T {
   once(axios.interceptors, () => {
     const isStrict = options.strict !== false;
+    // Axios lists a request's interceptors and then its response's, with nothing in between.
+    let call: OutgoingCall | undefined;
     prepend(axios.interceptors.request, (scope) => {
-      if (scope) return joinRequest(axios, scope, isStrict);
+      call = scope && new OutgoingCall(scope, "a request of axios", options);
+      if (scope && call) return joinRequest(axios, scope, call, isStrict);
       return isStrict && hasNoContext() ? WITHOUT_CONTEXT : undefined;
     });
-    prepend(
-      axios.interceptors.response,
-      (scope) => scope && judge(axios, new OutgoingCall(scope, "a request of axios", options)),
-    );
+    prepend(axios.interceptors.response, (scope) => scope && call && judge(axios, call));
   });
   return axios;
 }
@@ -71,18 +77,19 @@ function prepend(
   });
 }
 
-function joinRequest(axios: Axios, scope: Scope, isStrict: boolean): Interceptor {
+function joinRequest(axios: Axios, scope: Scope, call: OutgoingCall, isStrict: boolean): Interceptor {
   return {
     fulfilled: async (config: Config) => {
       const wait = decisionWait(config.signal);
       if (wait) await wait;
       // A commit has made the call an ordinary one, or axios is about to cancel it.
       if (!currentScope() || (scope.isLate && config.signal?.aborted)) return config;
-      if (!isSafeMethod(config.method)) {
+      const mayWrite = !isSafeMethod(config.method);
+      if (mayWrite) {
         const name = nameOfRequest(config.method, axios.getUri(config as never));
         admitWrite(scope, config, name, isStrict);
       }
-      setHeaders(scope, config.headers, (name) => config.headers.delete(name));
+      call.setHeaders(config.headers, (name) => config.headers.delete(name), mayWrite);
       return config;
     },
   };

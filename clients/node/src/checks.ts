@@ -1,6 +1,7 @@
-// The switch for the checks that could refuse a program that is right.
+// The safety level, and the switch for the checks that could refuse a program that is right.
 
 import { warnOnce } from "./errors.js";
+import { quoted } from "./xid.js";
 
 type Check =
   | "bypass"
@@ -15,13 +16,26 @@ type Check =
   | "inner transaction awaits the response"
   | "unread stream";
 
+/** Reads the variable each time, so that a `.env` file can be loaded after this module. */
+export function hasSafetyLevel(): boolean {
+  const level = process.env.ACCEDE_SAFETY ?? "";
+  if (["", "0", "1"].includes(level)) return level === "1";
+  throw new Error(
+    `${quoted(level)} is not a level that this version knows; ` +
+      "set ACCEDE_SAFETY to 1, or upgrade Accede",
+  );
+}
+
+// An unknown level stops the process at the import.
+hasSafetyLevel();
+
 export function checksAreOn(): boolean {
-  return process.env.ACCEDE_CHECKS === "all";
+  return hasSafetyLevel() || process.env.ACCEDE_CHECKS === "all";
 }
 
 /** Ends the message of a refusal that only the switch has caused. */
 export function blameChecks(problem: string): string {
-  return `${problem} (ACCEDE_CHECKS=warn allows this)`;
+  return hasSafetyLevel() ? problem : `${problem} (ACCEDE_CHECKS=warn allows this)`;
 }
 
 /**
@@ -30,6 +44,6 @@ export function blameChecks(problem: string): string {
  */
 export function checkedRefusal(check: Check, problem: string): string | undefined {
   if (checksAreOn()) return blameChecks(problem);
-  warnOnce(check, `${problem}. ACCEDE_CHECKS=all prevents this`);
+  warnOnce(check, `${problem}. ACCEDE_SAFETY=1 prevents this, as does ACCEDE_CHECKS=all`);
   return undefined;
 }

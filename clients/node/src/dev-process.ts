@@ -32,7 +32,9 @@ export async function startDev(databaseUrl: string, mode: string): Promise<DevPr
   const binary = findBinary();
   const listen = ["--listen", "127.0.0.1:0", "--proxy-listen", "127.0.0.1:0"];
   const args = ["dev", "--database", databaseUrl, "--mode", mode, ...listen];
-  const variables = Object.entries(process.env).filter(([name]) => !name.startsWith("ACCEDE_"));
+  const isPassedOn = (name: string): boolean =>
+    name === "ACCEDE_SAFETY" || !name.startsWith("ACCEDE_");
+  const variables = Object.entries(process.env).filter(([name]) => isPassedOn(name));
   const env = { ...Object.fromEntries(variables), ACCEDE_CHECKS: checksForTests() };
   const child = spawn(binary, [...args, "--json", "--until-stdin-closes"], { env });
   let log = "";

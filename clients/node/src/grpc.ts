@@ -9,7 +9,8 @@ import { contextOf, type MiddlewareOptions, type RequestContext, XidMissing } fr
 import { type Ending, JoinedRequest } from "./joined-request.js";
 import { decisionWait } from "./late-work.js";
 import { admitWrite, type ClientOptions, OutgoingCall, refuseLateCall } from "./outgoing-call.js";
-import { hasNoContext, setHeaders } from "./outgoing.js";
+import { hasNoContext } from "./outgoing.js";
+import type { Scope } from "./scope.js";
 
 const OK = 0;
 const INVALID_ARGUMENT = 3;
@@ -80,7 +81,6 @@ export function grpcClientInterceptor(options: ClientOptions = {}): GrpcClientIn
     wrap(call, "start", (_, args, start) => {
       const metadata = (args[0] as Metadata).clone();
       const listener = args[1] as Partial<Listener<ClientEvent>> | undefined;
-      if (scope) setHeaders(scope, metadata, metadata.remove.bind(metadata));
       if (isLost) metadata.set(CONTEXT_HEADER, "none");
       const name = `the gRPC call ${callOptions.method_definition.path}`;
       // The events come from a connection that all calls share.
@@ -99,6 +99,7 @@ export function grpcClientInterceptor(options: ClientOptions = {}): GrpcClientIn
           admitWrite(scope, metadata, name, isStrict);
         });
       const outgoing = scope && new OutgoingCall(scope, name, options);
+      outgoing?.setHeaders(metadata, metadata.remove.bind(metadata), true);
       let head: Metadata | undefined;
       return start(metadata, {
         onReceiveMetadata: (received: Metadata) => {
@@ -154,6 +155,7 @@ function joinCall(call: ServerCall, method: Method, options: MiddlewareOptions):
   let joined: JoinedRequest | undefined;
   let hasSentHead = false;
   let hasSentStatus = false;
+  let isCanceled = false;
   const confirming = (given?: Metadata | null): Metadata => {
     const metadata = given?.clone() ?? emptyLike(received);
     for (const [name, value] of Object.entries(joined?.headers ?? {})) metadata.set(name, value);
@@ -167,8 +169,22 @@ function joinCall(call: ServerCall, method: Method, options: MiddlewareOptions):
     call.sendMetadata(head);
     hasSentHead = true;
   };
+  const sendStatus = (status: Status): void => {
+    if (isOrdinary(context)) context.reads = "wait";
+    if (!joined) {
+      call.sendStatus(status);
+      return;
+    }
+    void finalStatus(joined, status, received).then((last) => {
+      // A head before an error would turn off the client's retry policy.
+      if (last.code === OK) sendMetadata();
+      hasSentStatus = true;
+      call.sendStatus({ ...last, metadata: confirming(last.metadata) });
+    });
+  };
   return {
     sendMetadata,
+    sendStatus,
     start(listener) {
       const forward = (event: ServerEvent) => (value: unknown) => {
         runIn(context, () => {
@@ -185,13 +201,23 @@ function joinCall(call: ServerCall, method: Method, options: MiddlewareOptions):
             call.sendStatus({ code, details: messageOf(error) });
             return;
           }
-          if (context && !isOrdinary(context))
-            joined = new JoinedRequest(context, `the gRPC call ${method.path}`);
-          forward("onReceiveMetadata")(metadata);
+          if (context && !isOrdinary(context)) {
+            if (isJoinedAlready(context)) context = currentScope();
+            else joined = new JoinedRequest(context, `the gRPC call ${method.path}`);
+          }
+          // No message arrives meanwhile, because the library reads only after the metadata.
+          const starting = joined?.start(`POST ${method.path}`);
+          if (!starting) forward("onReceiveMetadata")(metadata);
+          void starting?.then((mayRun) => {
+            if (mayRun && !isCanceled) forward("onReceiveMetadata")(metadata);
+            // A refusal turns this into ABORTED, and a canceled call is released.
+            else sendStatus({ code: OK, details: "" });
+          });
         },
         onReceiveMessage: forward("onReceiveMessage"),
         onReceiveHalfClose: forward("onReceiveHalfClose"),
         onCancel(value) {
+          isCanceled = true;
           if (isOrdinary(context)) context.reads = "wait";
           else context?.end();
           // A caller may stop reading a stream, and the library also reports a normal end here.
@@ -205,20 +231,13 @@ function joinCall(call: ServerCall, method: Method, options: MiddlewareOptions):
       if (joined) sendMetadata();
       call.sendMessage(message, bound(context, callback));
     },
-    sendStatus(status) {
-      if (isOrdinary(context)) context.reads = "wait";
-      if (!joined) {
-        call.sendStatus(status);
-        return;
-      }
-      void finalStatus(joined, status, received).then((last) => {
-        // A head before an error would turn off the client's retry policy.
-        if (last.code === OK) sendMetadata();
-        hasSentStatus = true;
-        call.sendStatus({ ...last, metadata: confirming(last.metadata) });
-      });
-    },
   };
+}
+
+/** Whether an earlier interceptor has started this call, so that a second start would be refused. */
+function isJoinedAlready({ xid, callId }: Scope): boolean {
+  const outer = currentScope();
+  return callId !== undefined && outer?.callId === callId && outer.xid === xid;
 }
 
 /** Marks the status if the transaction must roll back, and may replace it with ABORTED. */

@@ -7,6 +7,8 @@ import { parseXid, quoted } from "./xid.js";
 export const XID_HEADER = "x-accede-xid";
 /** Confirms in a response that its request has joined this XID. */
 export const JOINED_HEADER = "x-accede-joined";
+/** The id that all attempts of one call share. A response echoes it. */
+export const CALL_HEADER = "x-accede-call";
 /** Says in a response, with 1 or 0, whether its request has added writes to the transaction. */
 export const WRITTEN_HEADER = "x-accede-written";
 /** Marks an error response that no caller may allow, because the transaction must roll back. */
@@ -21,7 +23,12 @@ const SAFE_METHODS = new Set(["GET", "HEAD", "OPTIONS", "TRACE"]);
 
 /** The `webhook-id` of a request to run, confirm or cancel an action. */
 export const CALLBACK_ID: RegExp = /^[0-9a-f]{16}-[0-9]{1,9}-[a-z]+$/;
-export const TRANSACTION_HEADERS: readonly string[] = [XID_HEADER, SEATA_HEADER, DEADLINE_HEADER];
+export const TRANSACTION_HEADERS: readonly string[] = [
+  XID_HEADER,
+  SEATA_HEADER,
+  DEADLINE_HEADER,
+  CALL_HEADER,
+];
 
 /** A longer response is released before its end, as an event stream is. */
 export const MAX_HELD_BYTES: number = 1024 * 1024;
@@ -73,17 +80,12 @@ export function writeHeaders({ xid, deadline }: Scope): Record<string, string> {
 /** Returns the transaction that a request names. Throws if its headers are invalid. */
 export function readHeaders(headers: IncomingHttpHeaders): Scope | undefined {
   const named = [XID_HEADER, SEATA_HEADER].flatMap((name) => read(headers, name, parseXid));
-  const [xid, other] = new Set(named);
+  const xid = only("transactions", named);
   if (xid === undefined) return undefined;
-  if (other !== undefined) {
-    throw new Error(
-      `the request names two transactions, ${xid} and ${other}: ` +
-        "a proxy or client added a header that was already set",
-    );
-  }
   const left = read(headers, DEADLINE_HEADER, parseMilliseconds);
   const deadline = left.length === 0 ? undefined : performance.now() + Math.min(...left);
-  return new Scope(xid, "request", deadline);
+  const callId = only("calls", read(headers, CALL_HEADER, parseCallId));
+  return new Scope(xid, "request", deadline, callId);
 }
 
 /** The values of a header that may be repeated, which Node and gateways join with commas. */
@@ -98,6 +100,20 @@ function read<T>(headers: IncomingHttpHeaders, name: string, parse: (text: strin
   } catch (cause) {
     throw new Error(`header ${name}: ${messageOf(cause)}; correct or omit the header`, { cause });
   }
+}
+
+function only(what: string, values: string[]): string | undefined {
+  const [first = "", other] = new Set(values);
+  if (other === undefined) return values[0];
+  throw new Error(
+    `the request names two ${what}, ${first} and ${other}: ` +
+      "a proxy or client added a header that was already set",
+  );
+}
+
+function parseCallId(text: string): string {
+  if (/^[!-~]{1,64}$/.test(text)) return text;
+  throw new Error(`${quoted(text)} is not 1 to 64 visible ASCII characters`);
 }
 
 function parseMilliseconds(text: string): number {

@@ -105,6 +105,7 @@ export class HeldResponse {
     if (!isOver) {
       this.#phase = "refused";
       this.#aborting ??= this.#request.abort();
+      this.#request.end();
     }
     if (this.#aborting) void this.#aborting.then(() => this.#destroy(error));
     else this.#destroy(error);

@@ -2,6 +2,7 @@
 
 import type { IncomingHttpHeaders } from "node:http";
 
+import { hasSafetyLevel } from "./checks.js";
 import type { OrdinaryRequest } from "./context.js";
 import { CONTEXT_HEADER, isActionPath, isCallback, readHeaders, XID_HEADER } from "./headers.js";
 import { PendingWork } from "./pending-work.js";
@@ -13,7 +14,7 @@ export interface MiddlewareOptions {
    * and reflection services, and the callbacks of actions.
    */
   strict?: boolean;
-  /** Run requests without an XID inside `local`, where `accede.xid=required` allows writes. */
+  /** Run requests without an XID inside `local`, where they can write. On with `ACCEDE_SAFETY=1`. */
   localByDefault?: boolean;
 }
 
@@ -26,7 +27,7 @@ export class XidMissing extends Error {}
 export function contextOf(
   headers: IncomingHttpHeaders,
   isSafe: boolean,
-  { strict, localByDefault }: MiddlewareOptions,
+  { strict, localByDefault = hasSafetyLevel() }: MiddlewareOptions,
   url = "",
 ): RequestContext {
   const scope = readHeaders(headers);

@@ -1,7 +1,8 @@
+import { CallPermit } from "./call-permit.js";
 import { defaultCalls, Outcome } from "./calls.js";
 import { checkedRefusal } from "./checks.js";
 import { messageOf, warn } from "./errors.js";
-import { JOINED_HEADER, WRITTEN_HEADER } from "./headers.js";
+import { CALL_HEADER, JOINED_HEADER, WRITTEN_HEADER } from "./headers.js";
 import type { Scope } from "./scope.js";
 
 const LONGEST_HOLD_MS = 30_000;
@@ -28,6 +29,9 @@ export class JoinedRequest {
   #isAborted = false;
   #hasFailed = false;
   #rollback: Promise<boolean> | undefined;
+  #permit: CallPermit | undefined;
+  #hasEnded = false;
+  #runningHandlers = 0;
 
   constructor(
     readonly scope: Scope,
@@ -37,9 +41,45 @@ export class JoinedRequest {
 
   /** What every response tells the caller. */
   get headers(): Record<string, string> {
-    const { xid, hasWritten } = this.scope;
+    const { xid, hasWritten, callId } = this.scope;
     const counts = this.#hasFailed ? this.#mustNotBeRepeated : hasWritten;
-    return { [JOINED_HEADER]: xid, [WRITTEN_HEADER]: counts ? "1" : "0" };
+    const echo = callId === undefined ? undefined : { [CALL_HEADER]: callId };
+    return { [JOINED_HEADER]: xid, [WRITTEN_HEADER]: counts ? "1" : "0", ...echo };
+  }
+
+  /**
+   * Precedes the handler of a request that may write. Returns a promise only if the request has a
+   * call id. If that resolves to false, the scope is rollback-only, and the handler must not run.
+   */
+  start(target: string): Promise<boolean> | undefined {
+    const { xid, callId } = this.scope;
+    if (callId === undefined) return undefined;
+    this.#permit = new CallPermit(xid, callId, target);
+    return this.#permit.acquire().then((refusal) => {
+      if (refusal === undefined) return true;
+      const reason = `${this.name} did not run: ${refusal}`;
+      warn(`in transaction ${xid}, ${reason}`);
+      this.scope.markRollbackOnly(reason);
+      // An earlier attempt may have written, so the caller must not count as having only read.
+      this.scope.noteWrite();
+      return false;
+    });
+  }
+
+  /** Takes a handler's result. A timeout may have responded while the handler goes on to write. */
+  track(result: unknown): unknown {
+    if (!this.#permit || !(result instanceof Promise)) return result;
+    this.#runningHandlers++;
+    return result.finally(() => {
+      this.#runningHandlers--;
+      this.#releaseIfRepeatable();
+    });
+  }
+
+  /** The application has completed its response, or has broken it off. */
+  end(): void {
+    this.#hasEnded = true;
+    this.#releaseIfRepeatable();
   }
 
   /** Waits for the work and finishes the scope. What feeds a stream cannot end before it does. */
@@ -62,6 +102,7 @@ export class JoinedRequest {
       const refusal = isDoomed ? problem : checkedRefusal("error after a write", advice);
       if (refusal) replacesResponse = !(await this.#rollBack(refusal));
     }
+    if (!isStream) this.end();
     const reason = scope.rollbackReason;
     return reason === undefined ? undefined : { reason, replacesResponse };
   }
@@ -75,6 +116,12 @@ export class JoinedRequest {
 
   refusalOf({ reason }: Objection): string {
     return `transaction ${this.scope.xid} must roll back: ${reason}`;
+  }
+
+  #releaseIfRepeatable(): void {
+    const { hasWritten, isFinished, isSafeToRepeat, rollbackReason, work } = this.scope;
+    if (!this.#hasEnded || this.#runningHandlers > 0 || rollbackReason !== undefined) return;
+    if (isSafeToRepeat || (isFinished && !hasWritten && !work.mayHoldLocks)) this.#permit?.release();
   }
 
   get #mustNotBeRepeated(): boolean {

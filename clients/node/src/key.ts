@@ -1,7 +1,7 @@
 import { createHash } from "node:crypto";
 
 import type { Calls } from "./calls.js";
-import { checkedRefusal } from "./checks.js";
+import { checkedRefusal, hasSafetyLevel } from "./checks.js";
 import { AccedeError, BeginError, InProgressError, KeyReusedError, messageOf } from "./errors.js";
 import { fromBase64, hasLoneSurrogate, toJson, toSortedJson } from "./json.js";
 import { type KeyDatabase, type Query, queryOf } from "./key-database.js";
@@ -45,7 +45,8 @@ export interface KeyOptions {
   request?: unknown;
   /**
    * Where the result is kept for a week. Defaults to the one pool that is instrumented. With
-   * `false`, only the coordinator remembers the key, for 10 minutes by default.
+   * `false`, only the coordinator remembers the key, for 10 minutes by default. Under
+   * `ACCEDE_SAFETY=1`, a process without a pool must pass `false`.
    */
   database?: KeyDatabase | false | undefined;
 }
@@ -82,6 +83,12 @@ export class Key {
     }
     this.#database = database;
     this.#query = queryOf(database);
+    if (!this.#query && database !== false && hasSafetyLevel()) {
+      throw new TypeError(
+        `${this.#what} has no database, so a repeat after some minutes would run the work again; ` +
+          "instrument a pool that keeps its result, or pass database: false to accept that",
+      );
+    }
     if (request !== undefined) return;
     const problem =
       `the key of transaction "${name}" has no request, so a different request with the same key ` +

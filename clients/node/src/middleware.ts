@@ -1,8 +1,8 @@
 import type { IncomingMessage, ServerResponse } from "node:http";
 
-import { bound, isOrdinary, runIn } from "./context.js";
+import { bound, isOrdinary } from "./context.js";
 import { messageOf } from "./errors.js";
-import { watchExpressErrors } from "./express.js";
+import { watchExpressHandlers } from "./express.js";
 import { isSafeMethod } from "./headers.js";
 import { HeldResponse } from "./held-response.js";
 import { contextOf, type MiddlewareOptions, type RequestContext } from "./incoming.js";
@@ -12,7 +12,9 @@ import { nameOfRequest } from "./outgoing-call.js";
 // In the global registry, so that a second copy of this package finds it too.
 const HELD: unique symbol = Symbol.for("accede.held");
 
-type Response = ServerResponse & { [HELD]?: { context: RequestContext; held: HeldResponse } };
+type Response = ServerResponse & {
+  [HELD]?: { context: RequestContext; held: HeldResponse; joined: JoinedRequest };
+};
 
 export type Middleware = (
   request: IncomingMessage,
@@ -23,7 +25,8 @@ export type Middleware = (
 /**
  * Returns middleware for Express, NestJS or `node:http` that runs each request in the transaction
  * that its headers name. It holds that request's response until its work is in the transaction, and
- * otherwise responds with 424. A request with invalid headers gets status 400.
+ * otherwise responds with 424. So does a repeat of a call that may have written. A request with
+ * invalid headers gets status 400.
  */
 export function middleware(options: MiddlewareOptions = {}): Middleware {
   // Express would otherwise leave every request unanswered.
@@ -31,9 +34,10 @@ export function middleware(options: MiddlewareOptions = {}): Middleware {
   return (request, response: Response, next) => {
     // Express and Fastify may have changed `url`.
     const url = (request as { originalUrl?: string }).originalUrl ?? request.url ?? "";
+    const isSafe = isSafeMethod(request.method ?? "");
     let context: RequestContext;
+    let starting: Promise<boolean> | undefined;
     try {
-      const isSafe = isSafeMethod(request.method ?? "");
       context = response[HELD]?.context ?? contextOf(request.headers, isSafe, options, url);
     } catch (error) {
       response.writeHead(400, { "content-type": "text/plain; charset=utf-8" });
@@ -46,15 +50,24 @@ export function middleware(options: MiddlewareOptions = {}): Middleware {
         ordinary.reads = "wait";
       });
     } else if (context) {
-      const joined = new JoinedRequest(context, nameOfRequest(request.method, url));
-      response[HELD] ??= { context, held: new HeldResponse(response, joined) };
-      watchExpressErrors(request, reportError);
+      if (!response[HELD]) {
+        const joined = new JoinedRequest(context, nameOfRequest(request.method, url));
+        response[HELD] = { context, held: new HeldResponse(response, joined), joined };
+        if (!isSafe) starting = joined.start(joined.name);
+      }
+      watchExpressHandlers(request, reportError, track);
     }
     // Events come from the socket, whose context is not this request's. Body and upload parsers
     // call the next handler from such an event.
     request.emit = bound(context, request.emit.bind(request));
     response.emit = bound(context, response.emit.bind(response));
-    runIn(context, () => watchHandler(response, next));
+    const proceed = bound(context, () => void watchHandler(response, next));
+    if (!starting) proceed();
+    void starting?.then((mayRun) => {
+      if (mayRun) proceed();
+      // The held response turns this into 424.
+      else if (!response.headersSent) response.writeHead(200).end();
+    });
   };
 }
 
@@ -67,10 +80,14 @@ export function watchHandler(response: Response, handler: () => unknown): unknow
   };
   try {
     const result = handler();
-    return result instanceof Promise ? result.catch(fail) : result;
+    return result instanceof Promise ? track(response, result.catch(fail)) : result;
   } catch (error) {
     return fail(error);
   }
+}
+
+function track(response: Response, result: unknown): unknown {
+  return response[HELD] ? response[HELD].joined.track(result) : result;
 }
 
 function reportError(response: Response, error: unknown): Promise<unknown> | undefined {

@@ -1,6 +1,6 @@
 import { runIn } from "./context.js";
 import { type Check, MysqlGuard } from "./mysql-bypass.js";
-import { notePartialBatch } from "./retry.js";
+import { noteCommittedWrite, notePartialBatch } from "./retry.js";
 import type { Scope } from "./scope.js";
 import { type Delivery, Session, type Statement } from "./session.js";
 import { commitsMidway, type Kind, kindOf } from "./sql-text.js";
@@ -180,19 +180,22 @@ export class MysqlSession extends Session {
   }
 
   /** Assumes the worst, because the drivers do not say which statement has failed. */
-  #notePartialCommit({ text = "", isBatch }: Command, { scope }: Statement, answer: Answer): void {
+  #notePartialCommit({ text = "", isBatch }: Command, statement: Statement, answer: Answer): void {
+    const { scope, attempt } = statement;
     if (!answer.error && !(scope && answer.hasAffectedRows)) return;
     const commitsInParts = isBatch
       ? this.#autocommits && !this.isKnownOpen
       : text.includes(";") && commitsMidway(text, this.isKnownOpen, this.#autocommits);
     if (!commitsInParts) return;
     scope?.noteWrite();
+    if (!answer.error) noteCommittedWrite(attempt);
     // Under an XID, the proxy reports no conflict once a part of a text has committed.
     if (isBatch || !scope) notePartialBatch(answer.error, scope);
   }
 
   /** MySQL's protocol has no way for the proxy to announce a commit of writes. */
-  #noteWrites({ scope }: Statement, kind: Kind, answer: Answer): void {
+  #noteWrites(statement: Statement, kind: Kind, answer: Answer): void {
+    const { scope } = statement;
     const { error, status, hasAffectedRows, hasReturnedRows } = answer;
     // Without an XID, the proxy counts even a write of no row.
     if (hasAffectedRows || (kind === "write" && (hasReturnedRows || !scope)))
@@ -200,7 +203,7 @@ export class MysqlSession extends Session {
     const staysOpen = status === undefined ? this.isKnownOpen : (status & IN_TRANSACTION) !== 0;
     const ends = kind === "commit" || kind === "begin" || !staysOpen;
     if (error || kind === "rollback" || !ends || this.#isLost) return;
-    for (const writer of this.#writers) writer?.noteWrite();
+    for (const writer of this.#writers) if (writer) this.noteCommit(writer, statement);
   }
 
   #end(statement: Statement, kind: Kind, answer: Answer): void {

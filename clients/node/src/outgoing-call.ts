@@ -1,12 +1,16 @@
+import { randomBytes } from "node:crypto";
 import { finished } from "node:stream";
 
-import { checkedRefusal } from "./checks.js";
+import { checkedRefusal, hasSafetyLevel } from "./checks.js";
 import { AccedeError, messageOf } from "./errors.js";
 import {
+  CALL_HEADER,
   type HeaderReader,
   JOINED_HEADER,
   ROLLBACK_ONLY_HEADER,
+  TRANSACTION_HEADERS,
   valuesOf,
+  writeHeaders,
   WRITTEN_HEADER,
 } from "./headers.js";
 import { forbidRetry, noteLenientCall } from "./retry.js";
@@ -16,8 +20,17 @@ import { type Body, isStillStreaming } from "./unread-body.js";
 /** These ask for the same request at another address, so nothing was done. */
 const REDIRECTS = new Set([307, 308]);
 
+/** What the headers of fetch and axios, and the metadata of gRPC, have in common. */
+export interface HeaderMap {
+  get(name: string): unknown;
+  set(name: string, value: string): unknown;
+}
+
 export interface ClientOptions {
-  /** Roll the transaction back after a failed call, even if the application catches the error. */
+  /**
+   * Roll the transaction back after a failed call, even if the application catches the error. It is
+   * the default, except for `fetch` without `ACCEDE_SAFETY=1`.
+   */
   strict?: boolean;
   /** The error statuses that are not failures, such as 404. */
   allow?: readonly number[];
@@ -31,7 +44,10 @@ export class OutgoingCall {
   readonly #scope: Scope;
   readonly #allow: readonly number[];
   readonly #isStrict: boolean;
-  readonly #end: () => void;
+  readonly #endTask: (() => void) | undefined;
+  #id: string | undefined;
+  /** False if an instrumented client above this one has chosen the id, and expects its echo. */
+  #ownsId = false;
   /** The method and the address, for messages. */
   name: string;
 
@@ -40,7 +56,20 @@ export class OutgoingCall {
     this.#allow = allow;
     this.name = name;
     this.#isStrict = strict;
-    this.#end = strict ? scope.work.start(name) : () => undefined;
+    this.#endTask = strict ? scope.work.start(name) : undefined;
+  }
+
+  /** Replaces whatever transaction and call the headers name. */
+  setHeaders(headers: HeaderMap, remove: (name: string) => void, mayWrite: boolean): void {
+    const scope = this.#scope;
+    const given = String(headers.get(CALL_HEADER));
+    for (const name of TRANSACTION_HEADERS) remove(name);
+    for (const [name, value] of Object.entries(writeHeaders(scope))) headers.set(name, value);
+    if (!mayWrite || !hasSafetyLevel()) return;
+    this.#ownsId = !scope.openCallIds.has(given);
+    this.#id = this.#ownsId ? randomBytes(8).toString("hex") : given;
+    scope.openCallIds.add(this.#id);
+    headers.set(CALL_HEADER, this.#id);
   }
 
   /** `request` is what {@link admitWrite} was given. */
@@ -70,12 +99,10 @@ export class OutgoingCall {
 
   /** For the success of a call that may write. Throws if the call must fail. */
   checkJoined(status: number, header: HeaderReader): void {
-    if (!this.#isStrict || REDIRECTS.has(status) || this.#hasJoined(header)) return;
-    const problem =
-      `the response to ${this.name} does not confirm transaction ${this.#scope.xid} in ` +
-      `${JOINED_HEADER}, so a rollback might not undo the call; add the middleware to that ` +
-      "service, let gateways pass the x-accede headers, or make the call inside local";
-    const refusal = checkedRefusal("unconfirmed call", problem);
+    if (!this.#isStrict || REDIRECTS.has(status)) return;
+    const missing = this.#missingConfirmation(header);
+    const problem = missing && `the response to ${this.name} does not confirm ${missing}`;
+    const refusal = problem && checkedRefusal("unconfirmed call", problem);
     if (!refusal) return;
     this.#scope.requestRollback(refusal);
     throw new AccedeError(refusal);
@@ -83,12 +110,11 @@ export class OutgoingCall {
 
   /** The callee may or may not have done its work. */
   fail(error: unknown): void {
-    if (!this.#isStrict) return;
     // Not the message, in which clients repeat the URL with its credentials.
     const { name, code, cause } = Object(error) as Partial<Record<string, unknown>>;
     const codes = [(Object(cause) as { code?: unknown }).code, code, name];
     const why = codes.find((text) => typeof text === "string") ?? messageOf(error);
-    this.#scope.requestRollback(`${this.name} failed: ${why}`);
+    if (this.#isStrict) this.#scope.requestRollback(`${this.name} failed: ${why}`);
     this.#end();
   }
 
@@ -105,6 +131,26 @@ export class OutgoingCall {
       if (!error || isDiscarded) end?.();
       else if (body.isRead()) this.fail(error);
     });
+  }
+
+  #end(): void {
+    if (this.#id && this.#ownsId) this.#scope.openCallIds.delete(this.#id);
+    this.#endTask?.();
+  }
+
+  #missingConfirmation(header: HeaderReader): string | undefined {
+    if (!this.#hasJoined(header)) {
+      return (
+        `transaction ${this.#scope.xid} in ${JOINED_HEADER}, so a rollback might not undo the ` +
+        "call; add the middleware to that service, let gateways pass the x-accede headers, or " +
+        "make the call inside local"
+      );
+    }
+    if (!this.#id || valuesOf(header(CALL_HEADER)).includes(this.#id)) return undefined;
+    return (
+      `the call in ${CALL_HEADER}, so it might have run twice; upgrade the called service's ` +
+      "package, and let gateways pass the x-accede- headers"
+    );
   }
 
   #hasJoined(header: HeaderReader): boolean {

@@ -1,24 +1,13 @@
+import { hasSafetyLevel } from "./checks.js";
 import { currentPlace, currentScope } from "./context.js";
-import { CONTEXT_HEADER, isSafeMethod, TRANSACTION_HEADERS, writeHeaders } from "./headers.js";
+import { CONTEXT_HEADER, isSafeMethod, writeHeaders } from "./headers.js";
 import { decisionWait } from "./late-work.js";
 import { admitWrite, type ClientOptions, nameOfRequest, OutgoingCall } from "./outgoing-call.js";
-import type { Scope } from "./scope.js";
-
-/** What the headers of fetch and axios, and the metadata of gRPC, have in common. */
-interface HeaderMap {
-  set(name: string, value: string): unknown;
-}
 
 /** Returns the headers that make a request part of the running transaction; none outside one. */
 export function xidHeaders(): Record<string, string> {
   const scope = currentScope();
   return scope ? writeHeaders(scope) : {};
-}
-
-/** Replaces whatever transaction the headers name. */
-export function setHeaders(scope: Scope, headers: HeaderMap, remove: (name: string) => void): void {
-  for (const name of TRANSACTION_HEADERS) remove(name);
-  for (const [name, value] of Object.entries(writeHeaders(scope))) headers.set(name, value);
 }
 
 /** Whether the running task may have lost an XID. A strict client tells its callee so. */
@@ -27,8 +16,9 @@ export function hasNoContext(): boolean {
 }
 
 /**
- * Returns a `fetch` whose requests are part of the running transaction. With `strict`, a status of
- * 400 or more, or a request that fails, makes the transaction roll back.
+ * Returns a `fetch` whose requests are part of the running transaction. With `strict`, which
+ * `ACCEDE_SAFETY=1` implies, a status of 400 or more, or a request that fails, makes the transaction
+ * roll back.
  */
 export function instrumentFetch(options?: ClientOptions): typeof fetch;
 export function instrumentFetch(send?: typeof fetch, options?: ClientOptions): typeof fetch;
@@ -38,8 +28,8 @@ export function instrumentFetch(
 ): typeof fetch {
   const send = typeof first === "function" ? first : fetch;
   const options = (typeof first === "object" ? first : second) ?? {};
-  const strict = Boolean(options.strict);
   return async (input, init) => {
+    const strict = options.strict ?? hasSafetyLevel();
     const request = input as Partial<Request & URL>;
     if (currentScope()?.isLate) {
       const signal = init?.signal ?? request.signal;
@@ -54,13 +44,13 @@ export function instrumentFetch(
       headers.set(CONTEXT_HEADER, "none");
       return send(input, { ...init, headers });
     }
-    setHeaders(scope, headers, headers.delete.bind(headers));
 
     const address = request.url ?? request.href ?? (input as string);
     const method = init?.method ?? request.method;
     const name = nameOfRequest(method, address);
     if (!isSafeMethod(method)) admitWrite(scope, headers, name, strict);
     const call = new OutgoingCall(scope, name, { ...options, strict });
+    call.setHeaders(headers, headers.delete.bind(headers), !isSafeMethod(method));
     try {
       const response = await send(input, { ...init, headers });
       const header = (name: string): unknown => response.headers.get(name);

@@ -142,10 +142,8 @@ function submit(client: Wired, session: PostgresSession, given: unknown[], query
   const end: Statement["end"] = (error, command = "") => {
     const { connection } = client;
     if (!connection) session.setStatus((client.getTransactionStatus?.() ?? "I") !== "I");
-    // pg-native hides the proxy's announcements.
-    if (!connection && /^(INSERT|UPDATE|DELETE|MERGE|CALL|DO)/.test(command))
-      statement.scope?.noteWrite();
     statement.end(error, command);
+    if (!connection) session.guessWritten(statement, command);
   };
   const send = (...args: unknown[]): unknown => {
     if (session.isReadyFor(statement)) return query(...args);

@@ -8,6 +8,7 @@ import {
   type Route,
   STATE,
 } from "./bypass.js";
+import { noteCommittedWrite } from "./retry.js";
 import type { Scope } from "./scope.js";
 import { type Delivery, Session, type Statement } from "./session.js";
 import { isOneSelect, kindOf, postgresKindOf } from "./sql-text.js";
@@ -33,6 +34,7 @@ export class PostgresSession extends Session {
   #isInOwnTransaction = false;
   /** Follows the tags of the results, if the driver does not tell the status. */
   #hasBegun = false;
+  #hasOpenWrite = false;
 
   constructor(
     rowsOf: (sql: string) => PromiseLike<unknown[] | undefined>,
@@ -58,7 +60,17 @@ export class PostgresSession extends Session {
 
   /** Takes a value of {@link WRITTEN_PARAMETER}. */
   noteWritten(value: string): void {
-    for (const scope of this.scopes()) if (value.startsWith(scope.xid)) scope.noteWrite();
+    for (const scope of this.scopes()) if (value.startsWith(scope.xid)) this.noteCommit(scope);
+  }
+
+  /** Follows the tags of the results instead, for a driver that hides the proxy's announcements. */
+  guessWritten({ scope, attempt }: Statement, command: string): void {
+    const isWrite = /^(INSERT|UPDATE|DELETE|MERGE|CALL|DO)/.test(command);
+    if (isWrite) scope?.noteWrite();
+    const hasWritten = isWrite || this.#hasOpenWrite;
+    this.#hasOpenWrite = hasWritten && this.#hasBegun;
+    if (hasWritten && !this.#hasBegun && (isWrite || command === "COMMIT"))
+      noteCommittedWrite(attempt);
   }
 
   protected async askState(): Promise<string> {

@@ -1,7 +1,7 @@
 import { AsyncLocalStorage } from "node:async_hooks";
 import { setTimeout as sleep } from "node:timers/promises";
 
-import { blameChecks, checkedRefusal, checksAreOn } from "./checks.js";
+import { blameChecks, checkedRefusal, checksAreOn, hasSafetyLevel } from "./checks.js";
 import { type Attempt, awaitIn, currentAttempt, currentScope } from "./context.js";
 import { warn } from "./errors.js";
 import { tracked } from "./pending-work.js";
@@ -46,7 +46,8 @@ export function notePartialBatch(error: unknown, scope: Scope | undefined): void
  * Runs `work`, and again after SQLSTATE 40001 or 40P01, until the global transaction's deadline or
  * for 10 s without one. `work` must contain its whole local transaction. The commit hooks of a
  * failed attempt are discarded. An attempt that has called an action, or another service through a
- * strict client other than to read, is not repeated. Neither is a batch that has partly committed.
+ * strict client other than to read, is not repeated. Neither is a batch that has partly committed,
+ * nor, under `ACCEDE_SAFETY=1`, an attempt that has committed a write to the global transaction.
  */
 export async function retry<T>(work: () => T): Promise<Awaited<T>> {
   const scope = currentScope();
@@ -97,14 +98,23 @@ export async function retry<T>(work: () => T): Promise<Awaited<T>> {
 export function forbidRetry(what: string): void {
   const scope = currentScope();
   if (scope) scope.remoteWork = what;
-  for (let attempt = currentAttempt(); attempt; attempt = attempt.outer) {
+  forbidRepeat(currentAttempt(), what);
+}
+
+/** Takes the attempt, because a commit is reported from the connection's context. */
+export function noteCommittedWrite(attempt: Attempt | undefined): void {
+  if (attempt && hasSafetyLevel()) forbidRepeat(attempt, "a write that has committed");
+}
+
+function forbidRepeat(innermost: Attempt | undefined, what: string): void {
+  for (let attempt = innermost; attempt; attempt = attempt.outer) {
     attempt.unrepeatable = what;
     // `Promise.all` leaves the other tasks of a failed attempt running.
     if (attempt.isRepeated) refuseRepeat(attempt, what);
   }
 }
 
-/** The same for work that commits in a transaction of its own. */
+/** Like {@link forbidRetry}, for work that commits in a transaction of its own. */
 export function forbidEnclosingRetries(what: string): void {
   for (let attempt = enclosing.getStore(); attempt; attempt = attempt.outer)
     attempt.committed = what;

@@ -24,6 +24,8 @@ export class Scope {
   conflict: string | undefined;
   /** The requests that it has sent and that may write, unless their response has denied that. */
   readonly writingCalls: Set<unknown> = new Set();
+  /** The ids of the calls that it has sent and that have not ended. */
+  readonly openCallIds: Set<string> = new Set();
   /** The hooks that `transaction` will run. Unset where the decision is made elsewhere. */
   hooks: Hook[] | undefined;
   /** The coordinator that began the transaction. Unset where it was begun elsewhere. */
@@ -48,6 +50,8 @@ export class Scope {
     readonly origin: "transaction" | "request" | "withXid",
     /** When the transaction times out, on the clock of `performance.now()`. */
     readonly deadline?: number,
+    /** The id of the call that its request is an attempt of. */
+    readonly callId?: string,
   ) {}
 
   /** Whether its `transaction` has ended or its request has responded. It then takes no writes. */

@@ -2,6 +2,8 @@ import { randomUUID } from "node:crypto";
 import { setTimeout as sleep } from "node:timers/promises";
 
 import {
+  type Attempt,
+  currentAttempt,
   currentPlace,
   currentReads,
   currentScope,
@@ -13,7 +15,7 @@ import { messageOf } from "./errors.js";
 import { LateCommands } from "./late-commands.js";
 import { outcomeCheck } from "./late-work.js";
 import type { OpenTransaction, PendingWork } from "./pending-work.js";
-import { hasCode, isConflict, noteFailure } from "./retry.js";
+import { hasCode, isConflict, noteCommittedWrite, noteFailure } from "./retry.js";
 import type { Scope } from "./scope.js";
 
 /** Only says when to ask the database. A rollback that this misses is taken to have lost writes. */
@@ -32,6 +34,7 @@ const probes = new Map<unknown, Session | undefined>();
 export interface Statement {
   readonly text: unknown;
   readonly scope: Scope | undefined;
+  readonly attempt: Attempt | undefined;
   /** The value of `accede.xid` that it must run under. */
   readonly setting: string;
   readonly reads: Reads;
@@ -75,6 +78,8 @@ export abstract class Session implements OpenTransaction {
   readonly #running = new Set<Statement>();
   /** The last statement, if it failed. */
   #failed: Statement | undefined;
+  /** That of the last statement in a scope. */
+  #lastAttempt: Attempt | undefined;
   #isClosed = false;
   #cursor: Statement | undefined;
   #nextStatus: { arrived: Promise<void>; resolve: () => void } | undefined;
@@ -126,7 +131,8 @@ export abstract class Session implements OpenTransaction {
 
   /** For a COMMIT that the driver has sent past this session. */
   reportCommit(error?: unknown): void {
-    for (const scope of this.scopes()) this.#noteResult({ text: "COMMIT", scope }, error, true);
+    const commit = { text: "COMMIT", attempt: this.#lastAttempt };
+    for (const scope of this.scopes()) this.#noteResult({ ...commit, scope }, error, true);
   }
 
   async hasWritten(): Promise<boolean> {
@@ -163,11 +169,13 @@ export abstract class Session implements OpenTransaction {
     const statement: Statement = {
       text,
       scope,
+      attempt: currentAttempt(),
       setting: scope?.isFinished ? "closed" : currentSetting(),
       reads: currentReads(),
       asksFirst: isLateRollback || (isCursor && this.#users.size > 0),
       end: (error, command) => {
         this.#running.delete(statement);
+        if (scope) this.#lastAttempt = statement.attempt;
         statement.onEnd?.(error);
         this.followResult?.(typeof text === "string" ? text : "", error, command);
         this.#noteResult(statement, error, !this.isKnownOpen && command !== "ROLLBACK");
@@ -234,8 +242,13 @@ export abstract class Session implements OpenTransaction {
 
   /** The scopes of the open local transaction, and of the statement that the server is answering. */
   protected scopes(): Scope[] {
-    const [current] = this.#nextStatus ? [this.#failed] : this.#running;
-    return [current?.scope, ...this.#users.values()].filter((scope) => scope !== undefined);
+    return [this.#current?.scope, ...this.#users.values()].filter((scope) => scope !== undefined);
+  }
+
+  /** `by` has committed the writes. A library may send its COMMIT outside the scope, or unseen. */
+  protected noteCommit(scope: Scope, by: Partial<Statement> | undefined = this.#current): void {
+    scope.noteWrite();
+    noteCommittedWrite(by?.scope ? by.attempt : this.#lastAttempt);
   }
 
   /** Whether no statement waits, and the proxy has confirmed these settings. */
@@ -260,6 +273,12 @@ export abstract class Session implements OpenTransaction {
     this.#toldReads = undefined;
     await this.run(`SET accede.reads = '${reads}'`);
     this.#toldReads = reads;
+  }
+
+  /** The statement that the server is answering. */
+  get #current(): Statement | undefined {
+    const [current] = this.#nextStatus ? [this.#failed] : this.#running;
+    return current;
   }
 
   /** The running task's scope, if that has used the open local transaction. */
@@ -292,7 +311,7 @@ export abstract class Session implements OpenTransaction {
       if (commits) scope.conflict = undefined;
     } else if (isConflict(error)) scope.conflict = messageOf(error);
     else if (!isRefused && this.mayHaveCommitted(typeof text === "string" ? text : "", error))
-      scope.noteWrite();
+      this.noteCommit(scope, statement);
   }
 
   #use(work: PendingWork | undefined, scope: Scope | undefined): void {

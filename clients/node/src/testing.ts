@@ -29,8 +29,8 @@ let isStarting = false;
 
 /**
  * Starts `accede dev` on a database. Until `stop`, it is the default coordinator, and all `Actions`
- * of this process are served on a loopback port, whatever their URL and secret. It also sets
- * `ACCEDE_CHECKS=all`, unless that variable has a value.
+ * of this process are served on a loopback port, whatever their URL and secret. It follows
+ * `ACCEDE_SAFETY`, and sets `ACCEDE_CHECKS=all` unless that variable has a value.
  */
 export async function startEnvironment(options: EnvironmentOptions = {}): Promise<Environment> {
   const { databaseUrl = process.env.ACCEDE_TEST_DATABASE_URL, mode = "at" } = options;

@@ -4,6 +4,7 @@ import { text } from "node:stream/consumers";
 import { setTimeout as sleep } from "node:timers/promises";
 
 import { messageOf } from "./errors.js";
+import { describeProcess } from "./process-header.js";
 import type { Credentials, Settings } from "./settings.js";
 
 const FIRST_PAUSE_MS = 20;
@@ -92,6 +93,7 @@ export class Transport {
       "content-type": "application/json",
       // A begin then shares the fsync of the transaction's first request.
       "accede-begin": "early",
+      "accede-process": describeProcess(),
       ...(token ? { authorization: `Bearer ${token}` } : {}),
     };
     const options = { method: "POST", headers, signal };

@@ -38,7 +38,7 @@ async function checkSwitch(t, problem, slips) {
   for (const slip of slips) await slip();
   const warnings = mock.calls.map((call) => call.arguments[0]).filter((it) => problem.test(it));
   assert.equal(warnings.length, 1);
-  assert.match(warnings[0], /ACCEDE_CHECKS=all/);
+  assert.match(warnings[0], /ACCEDE_SAFETY=1/);
   turnChecksOn(t);
   const isExplained = (error) =>
     problem.test(error) && String(error).includes("(ACCEDE_CHECKS=warn allows this)");

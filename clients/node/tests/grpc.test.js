@@ -26,6 +26,7 @@ import {
   rolledBack,
   STILL_RUNNING,
   turnChecksOn,
+  turnLevelOn,
   undecided,
 } from "./support.js";
 
@@ -48,16 +49,18 @@ const SERVICE = {
 
 before(installCommitFaults);
 
-async function connect(t, handlers, { server: serverOptions, client: clientOptions } = {}) {
-  const interceptors = serverOptions === false ? [] : [grpcServerInterceptor(serverOptions)];
+async function connect(t, handlers, options = {}) {
+  const { server: serverOptions, client: clientOptions, layers = 1, channel } = options;
+  const interceptors = Array(layers).fill(grpcServerInterceptor(serverOptions));
   const server = new grpc.Server({ interceptors });
   server.addService(SERVICE, handlers);
   const bind = promisify(server.bindAsync.bind(server));
   const port = await bind("127.0.0.1:0", grpc.ServerCredentials.createInsecure());
   const Client = grpc.makeGenericClientConstructor(SERVICE, "Shop");
   const client = new Client(`127.0.0.1:${port}`, grpc.credentials.createInsecure(), {
-    interceptors: [grpcClientInterceptor(clientOptions)],
+    interceptors: Array(layers || 1).fill(grpcClientInterceptor(clientOptions)),
     "grpc.enable_http_proxy": 0,
+    ...channel,
   });
   t.after(() => {
     client.close();
@@ -258,7 +261,62 @@ test("with the checks on, a success must confirm the XID", async (t) => {
   await transaction("test", () =>
     Promise.all([shop.unary("x"), shop.unary("own head"), shop.stream("x")]),
   );
-  const bare = await connect(t, { unary }, { server: false });
+  const bare = await connect(t, { unary }, { layers: 0 });
   const swallowed = () => assert.rejects(bare.unary("x"), { code: FAILED_PRECONDITION });
   await assert.rejects(transaction("test", swallowed), { detail: /does not confirm/ });
+});
+
+test("at the level, each call has a new id, and starts once through two layers", async (t) => {
+  turnLevelOn(t);
+  const unary = ({ metadata }, respond) => {
+    afterCommit(() => {});
+    respond(null, metadata.get("x-accede-call").join());
+  };
+  const stream = (call) => call.on("data", (text) => call.write(text)).on("end", () => call.end());
+  const shop = await connect(t, { unary, stream }, { layers: 2 });
+  const metadata = new grpc.Metadata();
+  metadata.set("x-accede-call", "forwarded");
+  await transaction("test", async () => {
+    const ids = [await shop.unary("x", metadata), await shop.unary("x", metadata)];
+    assert.match(ids.join(), /^([0-9a-f]{16}),(?!\1)[0-9a-f]{16}$/);
+    assert.deepEqual(await shop.stream("x"), ["x"]);
+  });
+});
+
+test("at the level, the channel's retry runs only if the first attempt has not written", async (t) => {
+  turnLevelOn(t);
+  const ids = [];
+  const unary = ({ request, metadata }, respond) => {
+    if (request === "write") afterCommit(() => {});
+    respond(ids.push(...metadata.get("x-accede-call")) === 1 ? { code: NOT_FOUND } : null, "done");
+  };
+  const retryPolicy = {
+    maxAttempts: 2,
+    initialBackoff: "0.001s",
+    maxBackoff: "0.001s",
+    backoffMultiplier: 1,
+    retryableStatusCodes: [NOT_FOUND],
+  };
+  const config = { methodConfig: [{ name: [{ service: "test.Shop" }], retryPolicy }] };
+  const channel = { "grpc.service_config": JSON.stringify(config) };
+  const shop = await connect(t, { unary }, { channel });
+  assert.equal(await transaction("test", () => shop.unary("read")), "done");
+  assert.deepEqual(ids, [ids[0], ids[0]]);
+  ids.length = 0;
+  const error = await transaction("test", () => shop.unary("write")).catch((error) => error);
+  const mark = error.metadata.get("x-accede-rollback-only");
+  assert.deepEqual([error.code, mark, ids.length], [ABORTED, ["1"], 1]);
+});
+
+test("a repeat of a call that has written and succeeded does not run", async (t) => {
+  const unary = t.mock.fn((_, respond) => afterCommit(() => {}).then(() => respond(null, "")));
+  const shop = await connect(t, { unary });
+  const interceptors = [(options, next) => new grpc.InterceptingCall(next(options))];
+  await rolledBack(async (xid) => {
+    const metadata = grpc.Metadata.fromHttp2Headers({ "x-accede-xid": xid, "x-accede-call": "a" });
+    await shop.unary("x", metadata, { interceptors });
+    const repeat = shop.unary("x", metadata, { interceptors });
+    await assert.rejects(repeat, { code: ABORTED, details: /was repeated/ });
+  });
+  assert.equal(unary.mock.callCount(), 1);
 });

@@ -59,6 +59,13 @@ test("headers are read by the protocol's rules", async (t) => {
     ...["", "0".repeat(16), "8".padEnd(16, "0"), XID.slice(1), `${XID}'`, "ÿ".repeat(16)].map(
       (xid) => [{ "x-accede-xid": xid }, "400 header x-accede-xid"],
     ),
+    [{ "x-accede-call": "not an id" }, "200 none"],
+    [{ "x-accede-xid": XID, "x-accede-call": ["a", "a"] }, `200 ${XID}`],
+    [{ "x-accede-xid": XID, "x-accede-call": ["a", "b"] }, "400 the request names two calls"],
+    ...["", "a b", "ÿ", "a".repeat(65)].map((id) => [
+      { "x-accede-xid": XID, "x-accede-call": id },
+      "400 header x-accede-call",
+    ]),
     ...["", "-1", "+5", "4294967296"].map((ms) => [
       { "x-accede-xid": XID, "x-accede-deadline-ms": ms },
       "400 header x-accede-deadline-ms",
@@ -113,6 +120,7 @@ test("fetch replaces stale headers, keeps the others, and changes no argument", 
     "x-accede-xid": OTHER_XID,
     tx_xid: OTHER_XID,
     "x-accede-deadline-ms": "1",
+    "x-accede-call": "forwarded",
     a: "b",
   };
   const headers = new Headers(given);
@@ -124,7 +132,7 @@ test("fetch replaces stale headers, keeps the others, and changes no argument", 
     const seen = await withXid(XID, async () => (await fetch(...request)).json());
     assert.deepEqual(
       Object.keys(given).map((name) => seen[name]),
-      [XID, undefined, undefined, "b"],
+      [XID, undefined, undefined, undefined, "b"],
     );
   }
   assert.deepEqual(Object.fromEntries(headers), given);

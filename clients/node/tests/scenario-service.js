@@ -8,17 +8,18 @@ import express from "express";
 import knex from "knex";
 
 const { DATABASE_URL, PORT, PROVIDER_URL, WEBHOOK_SECRET } = process.env;
-const connection = `${DATABASE_URL}?options=-c%20accede.xid%3Drequired`;
+const hasLevel = process.env.ACCEDE_SAFETY === "1";
+const connection = hasLevel ? DATABASE_URL : `${DATABASE_URL}?options=-c%20accede.xid%3Drequired`;
 const db = accede.instrumentKnex(knex({ client: "pg", connection }));
-const fetch = accede.instrumentFetch({ strict: true, allow: [404] });
+const fetch = accede.instrumentFetch({ allow: [404], ...(!hasLevel && { strict: true }) });
 const verifier = new accede.Verifier(WEBHOOK_SECRET);
 const withoutContext = AsyncResource.bind((work) => work());
 
 const save = (id, tx = db) => tx("entry").insert({ id });
 const balance = async () => String((await db("account").where({ id: "ann" }).first()).balance);
 
-async function post(url, steps) {
-  const response = await fetch(url, { method: "POST", body: JSON.stringify(steps) });
+async function send(method, url, steps) {
+  const response = await fetch(url, { method, body: JSON.stringify(steps) });
   const text = await response.text();
   if (!response.ok && response.status !== 404) throw new Error(text);
 }
@@ -73,7 +74,8 @@ function interpreter(request, notes, unfinished) {
       });
       notes.push(note);
     },
-    call: post,
+    call: (url, steps) => send("POST", url, steps),
+    put: (url, steps) => send("PUT", url, steps),
     respond: (status) => request.res.status(status),
     after_commit: (id) => accede.afterCommit(() => save(id)),
     after_rollback: (id) => accede.afterRollback(() => save(id)),
@@ -129,7 +131,7 @@ function interpreter(request, notes, unfinished) {
 }
 
 const app = express();
-app.use(accede.middleware({ localByDefault: true }));
+app.use(accede.middleware(hasLevel ? {} : { localByDefault: true }));
 app.use("/accede", actions.handler());
 
 app.get("/health", (_request, response) => response.end());
@@ -145,7 +147,7 @@ app.post("/order", async (request, response) => {
   await db.transaction((tx) =>
     accede.transaction("order", async () => {
       await save(request.query.id, tx);
-      await post(request.query.url, []);
+      await send("POST", request.query.url, []);
     }),
   );
   response.end();

@@ -201,6 +201,12 @@ export function turnChecksOn(t) {
   t.after(() => delete process.env.ACCEDE_CHECKS);
 }
 
+/** Sets `ACCEDE_SAFETY=1` until the test ends. */
+export function turnLevelOn(t) {
+  process.env.ACCEDE_SAFETY = "1";
+  t.after(() => delete process.env.ACCEDE_SAFETY);
+}
+
 /** Resolves to the next warning that matches. */
 export async function warning(pattern) {
   for await (const [{ message }] of on(process, "warning")) {

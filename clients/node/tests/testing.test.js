@@ -8,8 +8,9 @@ import { promisify } from "node:util";
 import { Actions, local, outcome, publish, RefusedError, transaction, Verifier } from "accede";
 import { startEnvironment } from "accede/testing";
 
+import { LIBRARIES } from "./libraries.js";
 import * as mysql from "./mysql.js";
-import { gate, locally, newPool, required, serve } from "./support.js";
+import { gate, locally, newPool, required, serve, turnLevelOn } from "./support.js";
 
 const { ACCEDE_TEST_DAEMON: BINARY, ACCEDE_COORDINATOR: EARLIER } = process.env;
 const urlOf = (name) => new URL(name, process.env.ACCEDE_TEST_DIRECT_URL).href;
@@ -115,6 +116,22 @@ for (const mode of ["at", "held"]) {
     await assert.rejects(startEnvironment({ databaseUrl: urlOf("second") }), /already has/);
   });
 }
+
+test("an environment follows the safety level, where a URL can say local", async (t) => {
+  turnLevelOn(t);
+  const env = await startEnvironment({ databaseUrl: urlOf("tested_level") });
+  const url = `${env.databaseUrl}?options=-c%20accede.xid%3Dlocal`;
+  const plain = newPool(t, { connectionString: env.databaseUrl });
+  const runners = ["pg", "postgres.js 3", "postgres.js 4"].map((name) => LIBRARIES[name](t, 1, url));
+  t.after(() => env.stop());
+  await local(() => plain.query("CREATE TABLE visit (id serial PRIMARY KEY)"));
+  const insert = "INSERT INTO visit DEFAULT VALUES";
+  for (const { run } of runners) {
+    await env.rolledBack(() => run(insert));
+    await run(insert);
+  }
+  await assert.rejects(plain.query(insert), { code: "0A000" });
+});
 
 test("after a stop, the earlier coordinator is the default again", async () => {
   assert.equal(process.env.ACCEDE_COORDINATOR, EARLIER);
