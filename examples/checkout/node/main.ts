@@ -1,4 +1,5 @@
 // A checkout that takes stock, charges a card and sends an email: all of it, or none.
+// Run it with ACCEDE_SAFETY=1.
 
 import {
   Actions,
@@ -32,7 +33,7 @@ const secret = setting("WEBHOOK_SECRET");
 const providerUrl = setting("PROVIDER_URL");
 const timeoutMs = 1000 * Number(setting("ORDER_TIMEOUT"));
 const connectionString = setting("DATABASE_URL");
-const pool = instrumentPg(new pg.Pool({ connectionString, options: "-c accede.xid=required" }));
+const pool = instrumentPg(new pg.Pool({ connectionString }));
 pool.on("error", console.error);
 
 /** Each of the provider's calls is idempotent by `reference`. */

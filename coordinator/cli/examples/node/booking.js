@@ -1,4 +1,5 @@
 // The booking service: books a room and charges the wallet service, in one global transaction.
+// Run it with ACCEDE_SAFETY=1.
 
 import { setTimeout as sleep } from "node:timers/promises";
 
@@ -7,15 +8,14 @@ import express from "express";
 import pg from "pg";
 
 /** Used unless `DATABASE_URL` is set. The port is that of `accede proxy`. */
-const DEFAULT_DATABASE =
-  "postgres://postgres@127.0.0.1:6544/booking?options=-c%20accede.xid%3Drequired";
+const DEFAULT_DATABASE = "postgres://postgres@127.0.0.1:6544/booking";
 const LISTEN = new URL("http://127.0.0.1:8082");
 const WALLET = "http://127.0.0.1:8081";
 
 const connectionString = process.env.DATABASE_URL ?? DEFAULT_DATABASE;
 const pool = instrumentPg(new pg.Pool({ connectionString }));
 pool.on("error", console.error); // otherwise a lost idle connection ends the process
-const fetch = instrumentFetch({ strict: true }); // a failed call rolls the transaction back
+const fetch = instrumentFetch(); // a failed call rolls the transaction back
 
 /**
  * A global transaction: returning commits in both databases, throwing undoes both.

@@ -1,12 +1,11 @@
-// The wallet service: keeps the guests' balances.
+// The wallet service: keeps the guests' balances. Run it with ACCEDE_SAFETY=1.
 
 import { instrumentPg, middleware } from "accede";
 import express from "express";
 import pg from "pg";
 
 /** Used unless `DATABASE_URL` is set. The port is that of `accede proxy`. */
-const DEFAULT_DATABASE =
-  "postgres://postgres@127.0.0.1:6543/wallet?options=-c%20accede.xid%3Drequired";
+const DEFAULT_DATABASE = "postgres://postgres@127.0.0.1:6543/wallet";
 const LISTEN = new URL("http://127.0.0.1:8081");
 
 const connectionString = process.env.DATABASE_URL ?? DEFAULT_DATABASE;
