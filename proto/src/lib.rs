@@ -21,6 +21,8 @@ pub mod server_version;
 #[doc(hidden)]
 pub mod text_file;
 mod trace;
+#[doc(hidden)]
+pub mod uncommitted;
 mod xid;
 
 pub use trace::{TRACEPARENT, TraceContext};

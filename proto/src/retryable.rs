@@ -6,6 +6,10 @@
 const FAILURE: &str = "retryable failure: ";
 const DEADLOCK: &str = "retryable deadlock: ";
 
+/// The whole reason with which a leader rolls back a transaction whose calls it cannot vouch for.
+pub const NEW_LEADER: &str = "retryable failure: the coordinator has restarted or changed its \
+    leader since the begin, so it cannot tell whether a call has already run";
+
 /// The reason that an agent reports for a failed branch.
 #[must_use]
 pub fn reason(why: String, is_retryable: bool) -> String {

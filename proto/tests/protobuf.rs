@@ -12,7 +12,7 @@ use anyhow::{Result, ensure};
 use prost::Message as _;
 use tonic_prost_build::{Builder, configure};
 
-const ACCEDE: [&str; 13] = [
+const ACCEDE: [&str; 15] = [
     "accede/v1/common.proto",
     "accede/v1/transactions.proto",
     "accede/v1/databases.proto",
@@ -26,6 +26,8 @@ const ACCEDE: [&str; 13] = [
     "accede/v1/locks.proto",
     "accede/v1/registry.proto",
     "accede/v1/actions.proto",
+    "accede/v1/calls.proto",
+    "accede/v1/processes.proto",
 ];
 
 #[test]

@@ -13,6 +13,7 @@ use crate::{
     limits::{GRACE_MS, MAX_OPEN_TRANSACTIONS},
     reply::Whereabouts,
     state::State,
+    transaction::Transaction,
 };
 
 /// The upper half of the process ids of [`ProcessId::of_leader`].
@@ -70,10 +71,13 @@ impl State {
         if planted::is(Bug::EarlyPrepareForgotten) {
             return false;
         }
-        self.transaction(xid).is_some_and(|transaction| {
-            let predates_leader = transaction.began_at().plus(GRACE_MS) <= self.grace_until;
-            predates_leader && transaction.branches.len() > 1
-        })
+        self.transaction(xid)
+            .is_some_and(|known| self.predates_leader(known) && known.branches.len() > 1)
+    }
+
+    /// Whether a transaction began before this leader took office, or in that millisecond.
+    pub(crate) fn predates_leader(&self, transaction: &Transaction) -> bool {
+        transaction.began_at().plus(GRACE_MS) <= self.grace_until
     }
 
     /// Whether this begin will succeed, whatever is queued before it. A nested transaction may not,

@@ -26,6 +26,7 @@ pub mod alone;
 mod apply;
 mod backoff;
 mod callback_action;
+pub mod calls;
 pub mod codec;
 mod command;
 mod deadline;

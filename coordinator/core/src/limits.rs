@@ -171,6 +171,12 @@ pub const MAX_REPAIRS: usize = 64;
 /// commands for long.
 pub const EXPIRE_BATCH: usize = 256;
 
+/// The calls that may have written, in one transaction at safety level 1.
+pub const MAX_CALLS: usize = 100_000;
+
+/// The same in all undecided transactions.
+pub const MAX_CALLS_IN_ALL: usize = 1_000_000;
+
 const _: () = {
     // A request that waits for its transaction's begin times out sooner than a new leader's grace
     // period lasts.

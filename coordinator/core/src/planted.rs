@@ -138,11 +138,17 @@ pub enum Bug {
     EarlyPrepareForgotten,
     /// Bug: a new leader continues after the last logged XID of its predecessor.
     LeadersShareXids,
+    /// Bug: a new leader grants the calls of transactions that began under its predecessor.
+    NewLeaderGrantsCalls,
+    /// Bug: a leader grants calls after a begin that its predecessor has received but not logged.
+    ResentBeginIsNew,
+    /// Bug: a late release frees a call that another attempt has by now.
+    AnyAttemptReleases,
 }
 
 impl Bug {
     /// Every bug.
-    pub const ALL: [Self; 57] = [
+    pub const ALL: [Self; 60] = [
         Self::LockLostInSnapshot,
         Self::DeadlineLostInSnapshot,
         Self::LateOutcomeCounts,
@@ -200,6 +206,9 @@ impl Bug {
         Self::LostSessionOnlyRead,
         Self::EarlyPrepareForgotten,
         Self::LeadersShareXids,
+        Self::NewLeaderGrantsCalls,
+        Self::ResentBeginIsNew,
+        Self::AnyAttemptReleases,
     ];
 
     /// Returns the bug's display name.
@@ -263,6 +272,9 @@ impl Bug {
             Self::LostSessionOnlyRead => "lost-session-only-read",
             Self::EarlyPrepareForgotten => "early-prepare-forgotten",
             Self::LeadersShareXids => "leaders-share-xids",
+            Self::NewLeaderGrantsCalls => "new-leader-grants-calls",
+            Self::ResentBeginIsNew => "resent-begin-is-new",
+            Self::AnyAttemptReleases => "any-attempt-releases",
         }
     }
 }

@@ -10,7 +10,7 @@ use std::{
 
 use accede_core::{
     Blocked, Command, DeliverySettings, Epoch, HoldBranch, Order, RegisterBranch, Reply, State,
-    Whereabouts,
+    Whereabouts, calls::Calls,
 };
 use accede_log::Log;
 use accede_proto::v1::{MessagesSeen, OutgoingMessage, Refusal, StartSagaRequest};
@@ -37,6 +37,7 @@ use crate::{
         reply_to::ReplyTo,
         unlogged_begins::UnloggedBegins,
     },
+    processes::Processes,
     registry::Registry,
     telemetry::{
         archive::Archive,
@@ -99,6 +100,9 @@ pub(crate) struct Components {
     pub(crate) store_problem: Mutex<Option<String>>,
     pub(crate) outboxes: Outboxes,
     pub(crate) lock_waits: LockWaits,
+    pub(crate) processes: Processes,
+    /// Present while this daemon is the leader.
+    calls: Mutex<Option<Calls>>,
     pub(crate) archive: Option<Archive>,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) history: Mutex<History>,
@@ -156,6 +160,8 @@ impl ServerContext {
             store_problem: Mutex::default(),
             outboxes: Outboxes::default(),
             lock_waits: LockWaits::default(),
+            processes: Processes::default(),
+            calls: Mutex::default(),
             metrics,
             archive,
             history: Mutex::default(),
@@ -173,6 +179,7 @@ impl ServerContext {
 
     pub(crate) fn set_leader_epoch(&self, epoch: Option<Epoch>) {
         self.lock_waits.clear();
+        *self.calls.lock() = epoch.map(|_| Calls::default());
         let ended = CancellationToken::new();
         let leadership = epoch.map(|epoch| LeaderEpoch {
             epoch,
@@ -182,6 +189,11 @@ impl ServerContext {
         if let Some(former) = self.leadership.send_replace(leadership) {
             former.ended.cancel();
         }
+    }
+
+    /// Uses the calls of the current leadership, if this daemon is the leader.
+    pub(crate) fn with_calls<T>(&self, with: impl FnOnce(&mut Calls) -> T) -> Option<T> {
+        self.calls.lock().as_mut().map(with)
     }
 
     /// Signals when the current leadership ends; immediately if this daemon is not the leader.

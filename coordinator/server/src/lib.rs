@@ -33,6 +33,7 @@ mod error;
 pub mod limits;
 mod net;
 mod pipeline;
+mod processes;
 mod registry;
 mod server;
 mod telemetry;

@@ -395,3 +395,21 @@ pub(crate) const BEGIN_PAUSE: Duration = Duration::from_millis(8);
 
 /// The longest such pause. Together they last as long as a branch waits for the begin.
 pub(crate) const LAST_BEGIN_PAUSE: Duration = Duration::from_millis(1024);
+
+/// How long a repeated call waits to hear that its earlier attempt had no effect.
+pub const CALL_WAIT: Duration = Duration::from_secs(2);
+
+/// The longest pause between two checks during that wait.
+pub(crate) const CALL_PAUSE: Duration = Duration::from_millis(32);
+
+/// The processes that `accede status` can list. The one that has been silent longest makes room.
+pub const MAX_PROCESSES: usize = 10_000;
+
+/// How long a service without a session is listed after its latest call.
+pub(crate) const PROCESS_KEPT: Duration = Duration::from_secs(3600);
+
+/// The same, if others of its name and host go on calling, or if it does not describe itself.
+pub(crate) const REPLICA_KEPT: Duration = Duration::from_secs(300);
+
+/// The hosts that are named for each group of processes.
+pub(crate) const SHOWN_HOSTS: usize = 3;

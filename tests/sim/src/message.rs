@@ -3,7 +3,9 @@
 use std::fmt;
 
 use accede_core::{
-    Command, DatabaseId, Decision, Order, ProcessId, Reply, Resource, Xid, alone::Standing,
+    Command, DatabaseId, Decision, Order, ProcessId, Reply, Resource, Xid,
+    alone::Standing,
+    calls::{Admission, CallAttempt},
 };
 
 use crate::work::{Work, WorkError};
@@ -50,8 +52,13 @@ pub(crate) type ServedResource = (Resource, Option<DatabaseId>);
 pub(crate) enum Request {
     /// A command to append to the log.
     Command(Command),
-    /// The first frame of a client's connection, which requests a lease.
-    Open(Command),
+    /// The first frame of a client's connection, which requests a lease, and the highest XID whose
+    /// begin is unacknowledged.
+    Open(Command, Option<Xid>),
+    /// A service asks whether it may run a call.
+    StartCall(CallAttempt),
+    /// A service has ended a call without an effect.
+    ReleaseCall(CallAttempt),
     /// The first frame of an agent's connection.
     Attach(Vec<ServedResource>),
     /// The agent is still executing the order for this branch.
@@ -71,6 +78,7 @@ pub(crate) enum Request {
 pub(crate) enum Response {
     Reply(Reply),
     Attached,
+    Call(Admission),
     /// The coordinator's queue is full, and the command was not logged.
     Overloaded,
     /// The coordinator does not know the request's result, so the caller must retry.

@@ -23,8 +23,9 @@ const LISTED: &[(&str, &str, &str)] = &[
     (
         "Transactions",
         CORE,
-        "MAX_OPEN_TRANSACTIONS BRANCHES MAX_NAME_BYTES",
+        "MAX_OPEN_TRANSACTIONS BRANCHES MAX_CALLS MAX_CALLS_IN_ALL MAX_NAME_BYTES",
     ),
+    ("Transactions", SERVER, "CALL_WAIT MAX_PROCESSES"),
     ("Transactions", RULES, "MAX_TEXT_BYTES"),
     (
         "Retention and retries",

@@ -5,6 +5,7 @@
 
 mod blocked;
 mod callback_actions;
+mod calls;
 mod commit;
 mod half_messages;
 mod held;

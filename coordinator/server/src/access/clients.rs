@@ -20,6 +20,8 @@ pub(crate) enum Right {
     Decide,
     /// The right to act as an agent: to register and finish branches.
     Serve,
+    /// What a called service needs. No role has this name; either of the two grants it.
+    DecideOrServe,
     /// Read lists and metrics.
     View,
     /// Repair transactions, change members and take backups. Includes `Decide` and `View`.
@@ -31,7 +33,7 @@ impl Right {
 
     pub(super) fn role(self) -> &'static str {
         match self {
-            Self::Decide => "decide",
+            Self::Decide | Self::DecideOrServe => "decide",
             Self::Serve => "serve",
             Self::View => "view",
             Self::Operate => "operate",
@@ -94,6 +96,9 @@ impl Client {
     }
 
     pub(super) fn may(&self, right: Right) -> bool {
+        if right == Right::DecideOrServe {
+            return self.may(Right::Decide) || self.may(Right::Serve);
+        }
         self.rights.contains(&right)
             || (right != Right::Serve && self.rights.contains(&Right::Operate))
     }

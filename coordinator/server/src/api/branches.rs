@@ -62,12 +62,13 @@ impl Branches for BranchesService {
         let output = Output::new();
         let stream = OutputStream::new(Arc::clone(&output));
         let context = Arc::clone(&self.context);
-        tokio::spawn(branches_session::run(
-            context,
-            Caller::of(&request),
-            request.into_inner(),
-            output,
-        ));
+        let presence = context.processes.note_session(&request, "agent");
+        let caller = Caller::of(&request);
+        let session = branches_session::run(context, caller, request.into_inner(), output);
+        tokio::spawn(async move {
+            let _presence = presence;
+            session.await;
+        });
         Ok(Response::new(stream))
     }
 

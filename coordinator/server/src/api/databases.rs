@@ -35,6 +35,10 @@ impl Databases for DatabasesService {
                 position: None,
             },
         };
+        if verdict.refusal.is_none() {
+            let resource = &request.get_ref().resource;
+            self.0.processes.note_replication(&request, resource);
+        }
         Ok(Response::new(verdict))
     }
 

@@ -45,6 +45,12 @@ impl EarlyBegins {
                 convert::begin_parts(xid, wire.name, wire.timeout_ms, wire.parent, process)?;
             let will_succeed = self.context.state.read().will_admit(&begin);
             is_admitted = will_succeed && self.context.unlogged_begins.admit(xid);
+            if is_admitted {
+                self.context.with_calls(|calls| {
+                    calls.note_session(xid.worker(), 0);
+                    calls.note_begin(xid);
+                });
+            }
             Ok(match is_admitted {
                 true => Job::Deferred(Command::Begin(begin), to),
                 false => Job::Command(Command::Begin(begin), to),

@@ -5,11 +5,12 @@ use std::sync::Arc;
 
 use accede_proto::v1::{
     FILE_DESCRIPTORS, actions_server::ActionsServer, branches_server::BranchesServer,
-    cluster_server::ClusterServer, databases_server::DatabasesServer,
+    calls_server::CallsServer, cluster_server::ClusterServer, databases_server::DatabasesServer,
     half_messages_server::HalfMessagesServer, insight_server::InsightServer,
     keys_server::KeysServer, lockouts_server::LockoutsServer, locks_server::LocksServer,
-    operator_server::OperatorServer, pools_server::PoolsServer, registry_server::RegistryServer,
-    sequences_server::SequencesServer, transactions_server::TransactionsServer,
+    operator_server::OperatorServer, pools_server::PoolsServer, processes_server::ProcessesServer,
+    registry_server::RegistryServer, sequences_server::SequencesServer,
+    transactions_server::TransactionsServer,
 };
 use axum::{
     Router,
@@ -23,6 +24,7 @@ use crate::{
     api::{
         actions::ActionsService,
         branches::BranchesService,
+        calls::CallsService,
         cluster::ClusterService,
         databases::DatabasesService,
         half_messages::HalfMessagesService,
@@ -31,6 +33,7 @@ use crate::{
         operator::OperatorService,
         pools::PoolsService,
         probes::{self, Health},
+        processes::{self, ProcessesService},
         registry::RegistryService,
         transactions::TransactionsService,
     },
@@ -77,6 +80,8 @@ pub(crate) async fn routes(
         ))))
         .add_service(ActionsServer::new(ActionsService(Arc::clone(context))))
         .add_service(keys)
+        .add_service(CallsServer::new(CallsService(Arc::clone(context))))
+        .add_service(ProcessesServer::new(ProcessesService(Arc::clone(context))))
         .add_service(DatabasesServer::new(DatabasesService(Arc::clone(context))))
         .add_service(LockoutsServer::new(DatabasesService(Arc::clone(context))))
         .add_service(PoolsServer::new(PoolsService(Arc::clone(context))))
@@ -86,6 +91,10 @@ pub(crate) async fn routes(
         .prepare()
         .into_axum_router();
     let grpc = grpc
+        .route_layer(from_fn_with_state(
+            Arc::clone(context),
+            processes::note_sender,
+        ))
         .route_layer(from_fn_with_state(
             route::Router::new(context),
             route::route,

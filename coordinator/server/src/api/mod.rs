@@ -4,6 +4,7 @@
 pub(crate) mod actions;
 pub(crate) mod branches;
 mod branches_session;
+mod calls;
 pub(crate) mod cluster;
 mod databases;
 mod early_begins;
@@ -18,6 +19,7 @@ pub(crate) mod names;
 pub(crate) mod operator;
 mod pools;
 pub(crate) mod probes;
+mod processes;
 pub(crate) mod registry;
 mod resources;
 mod scan;

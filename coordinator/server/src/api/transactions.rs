@@ -15,7 +15,7 @@ use super::{
     early_begins::EarlyBegins, held, local_worker::LocalWorker, refused, transactions_session,
 };
 use crate::{
-    access::{Caller, describe_client},
+    access::describe_client,
     clock,
     cluster::route,
     context::ServerContext,
@@ -83,12 +83,7 @@ impl Transactions for TransactionsService {
         let output = Output::new();
         let stream = OutputStream::new(Arc::clone(&output));
         let context = Arc::clone(&self.context);
-        tokio::spawn(transactions_session::run(
-            context,
-            Caller::of(&request),
-            request.into_inner(),
-            output,
-        ));
+        tokio::spawn(transactions_session::run(context, request, output));
         Ok(Response::new(stream))
     }
 
@@ -96,6 +91,7 @@ impl Transactions for TransactionsService {
         &self,
         request: Request<BeginRequest>,
     ) -> Result<Response<BeginResponse>, Status> {
+        self.context.processes.note_begin(&request);
         let client = describe_client(&request);
         let is_early = self.early_begins.serves(&request);
         let (headers, _, begin) = request.into_parts();

@@ -3,11 +3,12 @@
 use std::sync::Arc;
 
 use accede_core::{Command, Commit, EndLease, LeaseWorker, ProcessId, Reply, WorkerId, Xid};
+use accede_proto::header;
 use accede_proto::v1::{
     Begin, OpenTransactionSession, TransactionEvent, TransactionRequest, transaction_event,
     transaction_request::Body,
 };
-use tonic::{Status, Streaming};
+use tonic::{Request, Status, Streaming};
 
 use super::{Incoming, first, held, read_chunk, registry::SessionRegistrations, while_valid};
 use crate::{
@@ -26,16 +27,19 @@ use crate::{
 /// Reads and handles the requests of a client's session until it ends.
 pub(super) async fn run(
     context: Arc<ServerContext>,
-    caller: Caller,
-    mut requests: Streaming<TransactionRequest>,
+    request: Request<Streaming<TransactionRequest>>,
     output: Arc<Output<TransactionEvent>>,
 ) {
+    let _presence = context.processes.note_session(&request, "service");
+    let sent_through = request.metadata().get(header::SENT_THROUGH);
+    let sent_through = sent_through.and_then(|xid| xid.to_str().ok()?.parse().ok());
+    let (caller, mut requests) = (Caller::of(&request), request.into_inner());
     let opening = match first(&context, &mut requests).await {
         Ok(opening) => opening,
         Err(status) => return output.fail(status),
     };
     context.metrics.transaction_sessions.increment(1);
-    if let Some((session, worker)) = open(&context, opening, &output).await {
+    if let Some((session, worker)) = open(&context, (opening, sent_through), &output).await {
         let registrations = SessionRegistrations::new(&context, caller.clone());
         let read = read(&context, &mut requests, &session, (worker, registrations));
         while_valid(&context, &caller, &output, read).await;
@@ -51,7 +55,7 @@ pub(super) async fn run(
 
 async fn open(
     context: &ServerContext,
-    opening: TransactionRequest,
+    (opening, sent_through): (TransactionRequest, Option<u64>),
     output: &Arc<Output<TransactionEvent>>,
 ) -> Option<(Arc<TransactionSession>, WorkerId)> {
     let tag = opening.tag;
@@ -60,6 +64,7 @@ async fn open(
         output: Arc::clone(output),
         cluster: context.cluster.clone(),
         metrics: Arc::clone(&context.metrics),
+        declares_resends: sent_through.is_some(),
     };
     let Some(Body::Open(open)) = opening.body else {
         let text = "the first request of a session must be its opening frame";
@@ -78,6 +83,10 @@ async fn open(
     match context.execute(Command::LeaseWorker(command)).await {
         Ok(Reply::Leased(lease)) => {
             let worker = lease.worker;
+            if let Some(sent) = sent_through {
+                let sent_before = sent.max(lease.begun_through.map_or(0, Xid::get));
+                context.with_calls(|calls| calls.note_session(worker, sent_before));
+            }
             tracing::debug!(
                 client,
                 process = session.process.0,
@@ -294,6 +303,9 @@ fn begin_job(
     let (xid, command) = checked
         .map_err(|refusal| session.refuse_begin(bits, *refusal))
         .ok()?;
+    if session.declares_resends {
+        context.with_calls(|calls| calls.note_begin(xid));
+    }
     let call = TransactionCall {
         session: Arc::clone(session),
         tag: 0,

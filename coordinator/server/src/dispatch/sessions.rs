@@ -30,6 +30,8 @@ pub(crate) struct TransactionSession {
     pub(crate) output: Arc<Output<TransactionEvent>>,
     pub(crate) cluster: Bytes,
     pub(crate) metrics: Arc<Metrics>,
+    /// The client tells each leader which begins it may have sent to another.
+    pub(crate) declares_resends: bool,
 }
 
 /// The kind of a transaction manager's request.

@@ -34,6 +34,7 @@ pub(crate) fn of(path: &str) -> (Kind, Option<Right>) {
     };
     let right = match service {
         "Transactions" | "Actions" | "Keys" | "Locks" | "Pools" | "Sequences" => Right::Decide,
+        "Calls" => Right::DecideOrServe,
         "Branches" | "HalfMessages" => Right::Serve,
         "Databases" | "Lockouts" if method == "Report" => Right::Serve,
         _ if reads => Right::View,

@@ -219,7 +219,9 @@ fn said(reason: &RollBackReason) -> Option<&str> {
 
 /// Whether a transaction that was rolled back for this reason may succeed if it is run again.
 pub(crate) fn is_retryable(reason: &RollBackReason) -> bool {
-    said(reason).is_some_and(retryable::is_marked)
+    let has_new_leader =
+        matches!(reason, RollBackReason::Requested(said) if **said == *retryable::NEW_LEADER);
+    has_new_leader || said(reason).is_some_and(retryable::is_marked)
 }
 
 /// The cycle, if the transaction was rolled back as the victim of a deadlock.

@@ -3,7 +3,9 @@
 use std::{any::Any, collections::HashSet, io, path::Path, sync::Arc, time::Duration};
 
 use accede_log::fs::{Fs, FsFile, Mode, RealFs};
-use accede_proto::v1::{self, refusal::Code, transaction_event, transaction_request::Body};
+use accede_proto::v1::{
+    self, calls_client::CallsClient, refusal::Code, transaction_event, transaction_request::Body,
+};
 use accede_server::{
     Server,
     limits::{
@@ -15,7 +17,7 @@ use tokio::time::timeout;
 
 use crate::{
     held,
-    support::{Daemon, Rm, Tm, config, soon},
+    support::{Daemon, Rm, Tm, config, process, soon},
 };
 
 const TIMEOUT_MS: u32 = 600_000;
@@ -321,5 +323,54 @@ async fn early_begin_needs_no_fsync_until_the_log_falls_behind() {
     }
     for xid in [first, last] {
         assert_eq!(status(xid).await, v1::Status::Active);
+    }
+}
+
+fn attempt(xid: u64, attempt: u64) -> v1::CallAttempt {
+    v1::CallAttempt {
+        xid,
+        call: "1".into(),
+        target: "PUT /take".into(),
+        attempt,
+    }
+}
+
+#[tokio::test]
+async fn call_needs_no_fsync_even_of_its_begin() {
+    let (daemon, disk) = start().await;
+    let mut tm = Tm::connect_at_level(&daemon, (process(), None), 0).await;
+    let mut calls = CallsClient::new(daemon.channel().await);
+    begin_early(&daemon, u32::MAX).await.expect_err("too long");
+    disk.0.permit(Some(0));
+    let early = soon(begin_early(&daemon, TIMEOUT_MS)).await.expect("begun");
+    for xid in [early, tm.begin(TIMEOUT_MS).await] {
+        let first = soon(calls.start(attempt(xid, 1))).await.expect("answered");
+        assert!(first.get_ref().granted, "{first:?}");
+        let mut other = calls.clone();
+        let (retry, _) = soon(async {
+            tokio::join!(other.start(attempt(xid, 2)), calls.release(attempt(xid, 1)))
+        })
+        .await;
+        assert!(retry.expect("answered").get_ref().granted);
+    }
+}
+
+#[tokio::test]
+async fn call_after_a_resent_begin_rolls_back_as_retryable() {
+    let daemon = Daemon::start().await;
+    let mut tm = Tm::connect_at_level(&daemon, (process(), None), 0).await;
+    // The first leader may have granted a call, and then lost this begin.
+    let lost = tm.make_xid();
+    let client = (tm.process, Some(tm.lease.worker));
+    let daemon = daemon.restart().await;
+    let mut tm = Tm::connect_at_level(&daemon, client, lost).await;
+    assert_eq!(tm.begun(TIMEOUT_MS).await, lost);
+    let fresh = tm.begun(TIMEOUT_MS).await;
+
+    let mut calls = CallsClient::new(daemon.channel().await);
+    for (xid, is_granted) in [(lost, false), (fresh, true)] {
+        let answer = calls.start(attempt(xid, 1)).await.expect("answered");
+        assert_eq!(answer.get_ref().granted, is_granted, "{answer:?}");
+        assert_eq!(tm.commit(xid).await.retryable, !is_granted);
     }
 }

@@ -140,7 +140,31 @@ impl Tm {
         process: u64,
         worker: Option<u32>,
     ) -> Result<Self, v1::Refusal> {
-        let (requests, events) = tm_stream(daemon).await;
+        Self::open(tm_stream(daemon).await, process, worker).await
+    }
+
+    /// Connects as a client at the safety level does, which has sent begins up to this XID before.
+    pub(crate) async fn connect_at_level(
+        daemon: &Daemon,
+        (process, worker): (u64, Option<u32>),
+        sent_through: u64,
+    ) -> Self {
+        let (requests, stream) = mpsc::channel(64);
+        let mut request = tonic::Request::new(ReceiverStream::new(stream));
+        (request.metadata_mut()).insert(accede_proto::header::SENT_THROUGH, sent_through.into());
+        let events = soon(daemon.transactions().await.session(request)).await;
+        let stream = (requests, events.expect("a stream").into_inner());
+        Self::open(stream, process, worker).await.expect("a lease")
+    }
+
+    async fn open(
+        (requests, events): (
+            mpsc::Sender<TransactionRequest>,
+            Streaming<TransactionEvent>,
+        ),
+        process: u64,
+        worker: Option<u32>,
+    ) -> Result<Self, v1::Refusal> {
         let mut tm = Self {
             requests,
             events,

@@ -212,7 +212,7 @@ impl Agent {
             Response::Reply(reply) => self.request_answered(env, tag, reply),
             Response::Overloaded => self.overloaded(env, tag),
             // Ignore these responses. An unanswered request is resent by its timer.
-            Response::Unknown | Response::Outcome(_) | Response::Stuck(_) => {}
+            Response::Unknown | Response::Outcome(_) | Response::Stuck(_) | Response::Call(_) => {}
         }
     }
 

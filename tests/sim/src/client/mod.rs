@@ -2,6 +2,7 @@
 //! requests the decision.
 
 mod action;
+mod call;
 mod saga;
 mod script;
 mod services;
@@ -10,7 +11,10 @@ mod worker;
 
 use std::collections::{BTreeMap, VecDeque};
 
-use accede_core::{Begin, BeginUnderLock, BranchId, Command, LeaseWorker, ProcessId, Reply, Xid};
+use accede_core::{
+    Begin, BeginUnderLock, BranchId, Command, LeaseWorker, ProcessId, Reply, Xid,
+    calls::CallAttempt,
+};
 
 pub(crate) use self::saga::REFUSED_INPUT;
 use self::{transaction::Transaction, worker::Lease};
@@ -35,6 +39,8 @@ pub(crate) enum ClientEvent {
     WorkTimeout(Xid, u64),
     /// The work of a callback action ends.
     ActionWorked(Xid, BranchId, u64),
+    /// An attempt of this call reaches its service.
+    CallArrives(Xid, u64),
     /// Sends or resends the request for the decision.
     AskDecision(Xid, u64),
     /// The client rolls back a transaction whose saga may still be running.
@@ -51,6 +57,7 @@ enum Call {
     Begin(Xid),
     Outcome(Xid),
     AddAction(Xid),
+    Start(CallAttempt),
     Service,
 }
 
@@ -140,6 +147,7 @@ impl Client {
             ClientEvent::Advance(xid) => self.advance(env, xid),
             ClientEvent::WorkTimeout(xid, tag) => self.work_timeout(env, xid, tag),
             ClientEvent::ActionWorked(xid, id, tag) => self.action_worked(env, xid, id, tag),
+            ClientEvent::CallArrives(xid, call) => self.call_arrives(env, xid, call),
             ClientEvent::AskDecision(xid, tag) => self.ask_decision(env, xid, tag),
             ClientEvent::AbortSaga(xid, tag) => self.abort_saga(env, xid, tag),
             ClientEvent::RequestTimeout(xid, tag) => self.request_timed_out(env, xid, tag),
@@ -214,7 +222,8 @@ impl Client {
         self.calls
             .retain(|_, call| !matches!(call, Call::Open { .. }));
         self.calls.insert(tag, Call::Open { sent: env.now });
-        env.ask(self.me(), tag, Request::Open(command));
+        let sent_through = self.begins.back().map(|begin| begin.xid);
+        env.ask(self.me(), tag, Request::Open(command, sent_through));
         let ms = env.random.between(300, 1_200);
         env.client_later(ms, self.me(), ClientEvent::Connect);
     }
@@ -283,6 +292,7 @@ impl Client {
                 self.on_decision(env, xid, decision);
             }
             (Call::AddAction(xid), answer) => self.action_added(env, xid, tag, &answer),
+            (Call::Start(asking), answer) => self.call_started(env, asking, &answer),
             (Call::Service, answer) => self.service_answered(env, tag, &answer),
             // Reconnect, which sends the unacknowledged begin request again.
             (Call::Begin(_), _) => self.reopen(env),

@@ -35,6 +35,8 @@ pub(super) enum Step {
     Request(Service),
     /// A callback action, whose work the client does itself.
     Action,
+    /// A call to a service, through a gateway that repeats it.
+    Call,
     Pause(u64),
 }
 
@@ -105,6 +107,7 @@ impl Script {
                         !part.only_reads && part.promises.is_none() && random.chance(chance);
                 }
             }
+            steps.extend((!crowded && random.chance(100)).then_some(Step::Call));
             steps.push(Step::Work(work));
             steps.extend(random.chance(actions).then_some(Step::Action));
             if random.chance(300) {

@@ -123,6 +123,7 @@ impl Client {
                 let tag = self.begin_part(xid);
                 self.ask_service(env, xid, tag, service);
             }
+            Some(Step::Call) => self.call_service(env, xid),
             Some(Step::Action) => {
                 let tag = self.begin_part(xid);
                 self.add_action(env, xid, tag);

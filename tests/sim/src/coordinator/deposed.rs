@@ -4,10 +4,10 @@
 //! deposed leader keeps its state, its orders and some of its sessions. It resends those orders
 //! with its old epoch, and cannot commit any request. When it notices that, it closes the sessions.
 
-use accede_core::{Effects, Entry, State, WallTime};
+use accede_core::{Effects, Entry, State, WallTime, calls::Calls};
 
 use super::{
-    Coordinator, CrashKind, ME, WALL_AT_START,
+    Coordinator, CrashKind, ME, WALL_AT_START, calls,
     orders::{Orders, RESEND_AFTER_MS},
     send_orders,
 };
@@ -21,6 +21,7 @@ use crate::{
 pub(super) struct Deposed {
     state: State,
     orders: Orders,
+    calls: Calls,
     sessions: Vec<Peer>,
     notices_at: u64,
 }
@@ -35,6 +36,7 @@ impl Coordinator {
         let deposed = Deposed {
             state: process.log.machine().state.clone(),
             orders: std::mem::take(&mut process.orders),
+            calls: std::mem::take(&mut process.calls),
             sessions,
             notices_at: env.now + ms,
         };
@@ -71,15 +73,16 @@ impl Coordinator {
         gone.flat_map(|leader| leader.sessions).collect()
     }
 
-    /// Handles a request to a deposed leader. It never responds, because no majority accepts its
-    /// entries or confirms its reads.
+    /// Handles a request to a deposed leader. It answers only about calls, because no majority
+    /// accepts its entries or confirms its reads.
     pub(super) fn receive_deposed(&mut self, env: &mut Env, from: Peer, tag: u64, ask: Request) {
-        let leader = self
-            .deposed
-            .iter_mut()
-            .find(|leader| leader.sessions.contains(&from));
+        let mut leaders = self.deposed.iter_mut();
+        let Some(leader) = leaders.find(|leader| leader.sessions.contains(&from)) else {
+            return;
+        };
+        calls::serve(env, (&mut leader.calls, &leader.state), (from, tag), &ask);
         if planted::is(Bug::AnswersWithoutMajority)
-            && let (Some(leader), Request::Command(command)) = (leader, ask)
+            && let Request::Command(command) = ask
         {
             let entry = Entry {
                 index: 0,

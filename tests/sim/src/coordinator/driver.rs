@@ -293,6 +293,14 @@ impl Coordinator {
         {
             return self.begin_early(env, asked.process, lease);
         }
+        if let (Some(sent), Reply::Leased(lease)) =
+            (process.sent_through.remove(&(peer.process, tag)), &reply)
+        {
+            let sent_before = sent
+                .max(lease.begun_through)
+                .map_or(0, accede_core::Xid::get);
+            process.calls.note_session(lease.worker, sent_before);
+        }
         if let Some(resources) = attach {
             return self.attach(env, peer, tag, resources);
         }

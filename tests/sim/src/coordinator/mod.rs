@@ -6,6 +6,7 @@
 //! attached agents and the outstanding orders.
 
 mod ahead;
+mod calls;
 mod deposed;
 mod driver;
 mod machine;
@@ -16,7 +17,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use accede_core::{
-    Command, ProcessId, Reply, State, Timestamp, Waiter, WallTime, Whereabouts, Xid,
+    Command, ProcessId, Reply, State, Timestamp, Waiter, WallTime, Whereabouts, Xid, calls::Calls,
 };
 use accede_log::{
     ClusterId, LogConfig,
@@ -132,8 +133,11 @@ struct Process {
     reads: Vec<(Peer, u64, Request)>,
     waiters: BTreeMap<Waiter, VecDeque<(Peer, u64)>>,
     orders: Orders,
+    calls: Calls,
     /// The latest session number of each client.
     sessions: BTreeMap<ProcessId, u64>,
+    /// What each opening frame that awaits its lease says about earlier begins, by client and tag.
+    sent_through: BTreeMap<(ProcessId, u64), Option<Xid>>,
     /// The last XID that this process has handed out.
     last_xid: Option<Xid>,
     is_leader: bool,
@@ -245,7 +249,9 @@ impl Coordinator {
             reads: Vec::new(),
             waiters: BTreeMap::new(),
             orders: Orders::default(),
+            calls: Calls::default(),
             sessions: BTreeMap::new(),
+            sent_through: BTreeMap::new(),
             last_xid: None,
             is_leader: false,
             batch_planned: false,
@@ -319,8 +325,20 @@ impl Coordinator {
         let Some(process) = self.process.as_mut().filter(|process| process.is_leader) else {
             return;
         };
+        let state = &process.log.machine().state;
+        let is_current = process.sessions.get(&from.process) == Some(&from.session);
+        if (is_current || !matches!(ask, Request::Command(_)))
+            && let Some(rollback) =
+                calls::serve(env, (&mut process.calls, state), (from, tag), &ask)
+        {
+            return self.queue(env, Caller::leader(rollback));
+        }
         match ask {
-            Request::Open(command) => {
+            Request::StartCall(_) | Request::ReleaseCall(_) => {}
+            Request::Open(command, sent_through) => {
+                process
+                    .sent_through
+                    .insert((from.process, tag), sent_through);
                 let session = process.sessions.entry(from.process).or_default();
                 *session = from.session.max(*session);
                 self.queue(
@@ -334,14 +352,13 @@ impl Coordinator {
                 );
             }
             Request::Command(command) => {
-                let state = &process.log.machine().state;
                 if matches!(command, Command::Blocked(c) if !state.holds_up(c.xid)) {
                     // An agent reports a blocked transaction for which no request waits, so logging
                     // the report would change nothing.
                     return;
                 }
                 let begin = matches!(command, Command::Begin(_) | Command::BeginUnderLock(_));
-                if begin && process.sessions.get(&from.process) != Some(&from.session) {
+                if begin && !is_current {
                     // Drop a begin request that the client sent on an earlier connection.
                     return;
                 }

@@ -8,6 +8,7 @@ mod actions_follow_decision;
 mod attempts_grow;
 mod blocked_let_go;
 mod bounded;
+mod calls_run_once;
 mod commit_needs_done;
 mod deadlines_hold;
 mod decisions_survive;
@@ -65,6 +66,7 @@ pub(crate) fn all(databases: &[Database]) -> Vec<Box<dyn Invariant>> {
         Box::new(one_decision::OneDecision::default()),
         Box::new(held_work_kept::HeldWorkKept::default()),
         Box::new(actions_follow_decision::ActionsFollowDecision::default()),
+        Box::new(calls_run_once::CallsRunOnce::default()),
         Box::new(commit_needs_done::CommitNeedsDone::default()),
         Box::new(decisions_survive::DecisionsSurvive::default()),
         Box::new(same_ending::SameEnding),

@@ -121,6 +121,8 @@ pub(crate) enum Observation<'a> {
         branch: BranchId,
         why: String,
     },
+    /// An attempt of a call between services has written.
+    CallWrote(accede_core::calls::CallAttempt),
     /// The work of a callback action has ended.
     ActionWorked(&'a accede_core::EndAction),
     /// A service has confirmed or canceled a callback action on this order.
