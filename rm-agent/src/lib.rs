@@ -34,6 +34,8 @@ pub mod three_phase;
 
 use accede_at as at;
 /// Credentials for the connection to the coordinator.
+#[doc(hidden)]
+pub use accede_link::process;
 pub use accede_link::session::Credentials;
 pub use accede_link::{
     context::{

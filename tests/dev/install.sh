@@ -149,6 +149,7 @@ need_downloads() {
             helm) from_conda_forge "$target/helm" kubernetes-helm=4.2.0 ;;
             compose) from_conda_forge "$target/compose" docker-compose=5.5.1 ;;
             etcd) from_conda_forge "$target/etcd" etcd=3.4.16 ;;
+            nginx) from_conda_forge "$target/nginx" nginx=1.31.1 ;;
             rnacos) from_crates_io rnacos 0.8.8 ;;
             cargo-deb) from_crates_io cargo-deb 3.8.0 ;;
             cargo-semver-checks) from_crates_io cargo-semver-checks 0.51.0 ;;

@@ -454,7 +454,7 @@ impl TransactionClient {
 }
 
 fn host_name() -> String {
-    let name = gethostname::gethostname().into_string().unwrap_or_default();
+    let name = accede_link::process::host();
     if name.is_empty() {
         return format!("pid-{}", std::process::id());
     }

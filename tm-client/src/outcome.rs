@@ -125,13 +125,15 @@ impl fmt::Display for RolledBack {
 }
 
 impl RolledBack {
-    /// Returns true after a deadlock or a serialization failure in a held session of the proxy.
+    /// Returns true after a deadlock or a serialization failure in a held session of the proxy, or
+    /// if a change of leader kept a call from running.
     /// Running all of the work again in a new transaction is then likely to succeed.
     #[must_use]
     pub fn is_retryable(&self) -> bool {
         use RollBackCause::{BranchFailed, LocalCommitUnknown};
-        matches!(self.cause, BranchFailed | LocalCommitUnknown)
-            && retryable::is_marked(retryable::of_branch(&self.detail))
+        let has_conflict = matches!(self.cause, BranchFailed | LocalCommitUnknown)
+            && retryable::is_marked(retryable::of_branch(&self.detail));
+        has_conflict || self.detail == retryable::NEW_LEADER
     }
 
     fn from_wire(xid: Xid, outcome: v1::Outcome, phase_two: PhaseTwo) -> Self {

@@ -9,12 +9,14 @@ use std::{
 use accede_link::session::{
     ClusterId, ConnectProblem, QueuedFrames, Role, SendSlot, TransactionFrames,
 };
+use accede_link::{process, safety};
 use accede_proto::{
-    Xid,
+    Xid, header,
     v1::{self, refusal::Code, transaction_event, transaction_request},
 };
 use parking_lot::Mutex;
 use tokio::{sync::Notify, time::Instant};
+use tonic::metadata::AsciiMetadataValue;
 
 use crate::{
     NoXid, Refusal,
@@ -277,6 +279,18 @@ fn give_up_begins(state: &mut State) {
 }
 
 impl Role<TransactionFrames> for Worker {
+    fn headers(&self) -> Vec<(&'static str, AsciiMetadataValue)> {
+        let name = self.client_name.rsplit_once('@').unwrap_or_default().0;
+        let mut headers = vec![(header::PROCESS, process::describe_service(name))];
+        // With this, a leader can let a transaction's calls run before it has logged the begin.
+        if safety::is_on() {
+            let state = self.state.lock();
+            let sent_through = state.begins.unlogged().last().map_or(0, |it| it.0.xid);
+            headers.push((header::SENT_THROUGH, sent_through.into()));
+        }
+        headers
+    }
+
     fn opening(&self, cluster: Option<ClusterId>) -> transaction_request::Body {
         // Read the clock before sending, so that the lease expires here before it does on the
         // coordinator.

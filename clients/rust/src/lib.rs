@@ -13,7 +13,10 @@ pub mod diesel;
 #[cfg(feature = "tokio-postgres")]
 pub mod tokio_postgres;
 
-use accede_link::context::{self, part::Written};
+use accede_link::{
+    context::{self, part::Written},
+    safety,
+};
 
 /// Returns the statement that tells the proxy the current task's XID, or that it has none.
 ///
@@ -22,6 +25,10 @@ use accede_link::context::{self, part::Written};
 pub fn set_xid_statement() -> String {
     // A saga step knows its XID, but must not join that transaction.
     match context::joinable() {
+        // At the safety level, the request may already have been released for a retry.
+        Some(context) if safety::is_on() && context.begin_work("a connection's use").is_err() => {
+            "SET accede.xid = 'closed'".to_owned()
+        }
         Some(context) => {
             context.note_written(Written::Maybe);
             format!("SET accede.xid = '{}'", context.xid())

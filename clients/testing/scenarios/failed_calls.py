@@ -139,6 +139,13 @@ def a_caught_duplicate_key_is_harmless(world: World) -> None:
 
 
 @scenario
+def at_the_level_retry_does_not_repeat_a_committed_write(world: World) -> None:
+    attempt = ["add", "ann", 5], conflict_once(world)
+    world.run(transaction(catch(retry(*attempt))))
+    same(world.ending(), "ROLLED_BACK" if world.has_level else "COMMITTED")
+
+
+@scenario
 def retry_does_not_repeat_a_call_that_may_have_written(world: World) -> None:
     calls: list[str] = []
     attempt = world.meanwhile(lambda: calls.append("called")), conflict_once(world)

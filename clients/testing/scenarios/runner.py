@@ -88,7 +88,13 @@ def main() -> None:
     parser = argparse.ArgumentParser(prog="play")
     parser.add_argument("--only", default="", help="play the scenarios whose names match this")
     parser.add_argument("--mode", choices=["at", "held"], default="at", help="the proxy's mode")
-    parser.add_argument("--checks", choices=["all", "warn"], default="all", help="ACCEDE_CHECKS")
+    parser.add_argument(
+        "--checks",
+        choices=["level", "all", "warn"],
+        # A release's scenarios expect what they got then.
+        default="all" if "ACCEDE_TEST_DIFFERENCES" in os.environ else "level",
+        help="ACCEDE_SAFETY=1, or else the value of ACCEDE_CHECKS",
+    )
     parser.add_argument("--rush", action="store_true", help="send 100 orders to two replicas")
     parser.add_argument("--async-hooks", action="store_true", help="hooks start as tasks")
     parser.add_argument(

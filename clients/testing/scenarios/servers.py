@@ -51,7 +51,7 @@ class Servers:
         port, http = self._port(), self._port()
         listen = ["--listen", f"127.0.0.1:{port}", "--http-listen", f"127.0.0.1:{http}"]
         flags = ["--mode", self.mode, *listen]
-        if self.mode == "held":
+        if self.mode == "held" and self.checks != "level":
             flags += ["--reads", "wait"]
         self._start("proxy", [self._daemon, "proxy", self._owner, *flags])
         until("the proxy", lambda: web.get(f"http://127.0.0.1:{http}/readyz") == 200)
@@ -81,6 +81,33 @@ class Servers:
 
     def kill_leader(self) -> None:
         self._processes.stop(until("a leader", self._leader))
+
+    def start_nginx(self, first: str, second: str) -> str:
+        """Returns the URL of an nginx with its default retries, which tries `first` first."""
+        port = self._port()
+        home = self.home / f"nginx-{port}"
+        home.mkdir()
+        kinds = ("client_body", "proxy", "fastcgi", "uwsgi", "scgi")
+        (home / "nginx.conf").write_text(f"""
+            daemon off; master_process off; pid nginx.pid; events {{}}
+            {"user root;" if os.geteuid() == 0 else ""}
+            http {{
+                access_log off;
+                {" ".join(f"{kind}_temp_path {kind};" for kind in kinds)}
+                upstream replicas {{
+                    server {urlsplit(first).netloc};
+                    server {urlsplit(second).netloc} backup;
+                }}
+                server {{
+                    listen 127.0.0.1:{port};
+                    location / {{ proxy_pass http://replicas; proxy_set_header Host 127.0.0.1; }}
+                    location = /health {{ return 200; }}
+                }}
+            }}""")
+        self._start(home.name, ["nginx", "-e", "stderr", "-p", str(home), "-c", "nginx.conf"])
+        url = f"http://127.0.0.1:{port}"
+        until("nginx", lambda: web.get(f"{url}/health") == 200)
+        return url
 
     def log(self, name: str) -> str:
         return self._processes.log(name)
@@ -138,8 +165,9 @@ class Servers:
         return owner
 
     def _environment(self, settings: Mapping[str, str]) -> dict[str, str]:
-        common = {"ACCEDE_COORDINATOR": ",".join(self.coordinators), "ACCEDE_CHECKS": self.checks}
-        return {**os.environ, **common, **settings}
+        common = {"ACCEDE_COORDINATOR": ",".join(self.coordinators)}
+        checks = {"ACCEDE_SAFETY": "1"} if self.checks == "level" else {"ACCEDE_CHECKS": self.checks}
+        return {**os.environ, **common, **checks, **settings}
 
     def _start(
         self, name: str, command: Sequence[str], settings: Mapping[str, str] | None = None

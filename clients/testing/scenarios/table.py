@@ -339,7 +339,11 @@ def a_transaction_and_a_hook_outlast_the_leader(world: World) -> None:
         return 200
 
     called = call(world.own_url, B, ["after_commit", "c"])
+    older = world.begin()
     same(world.run(transaction(A, called, call(world.peer.route(kill)))), [])
     world.await_entry("c")
+    # The new leader does not know which calls have run.
+    same(world.call(older, ["write", "e"], call_id="1").status, 424)
+    same(world.ask_to_commit(older).get("retryable"), True)
     same(world.run(transaction(retry(["write", "d"]), FAIL)), ["failed"])
     same(world.entries(), {"a", "b", "c"})

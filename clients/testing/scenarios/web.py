@@ -108,8 +108,9 @@ class Peer(ThreadingHTTPServer):
         response = self.handlers[path](headers, body)
         if isinstance(response, Response):
             return response
-        xid = headers.get("x-accede-xid")
-        return Response(response, b"", headers={"x-accede-joined": xid} if xid else {})
+        echoed = {"x-accede-xid": "x-accede-joined", "x-accede-call": "x-accede-call"}
+        marks = {mark: headers[name] for name, mark in echoed.items() if name in headers}
+        return Response(response, b"", headers=marks)
 
 
 class _Request(BaseHTTPRequestHandler):
@@ -128,6 +129,9 @@ class _Request(BaseHTTPRequestHandler):
                 self.send_header(name, value)
             self.end_headers()
             self.wfile.write(response.body)
+
+    def do_PUT(self) -> None:
+        self.do_POST()
 
     def log_message(self, format: str, *args: object) -> None:
         pass

@@ -8,6 +8,7 @@ import json
 import time
 import uuid
 from collections.abc import Callable, Mapping
+from itertools import cycle
 from typing import Any
 
 import web
@@ -22,9 +23,10 @@ class World:
         self._has_async_hooks = has_async_hooks
         self.servers, self.peer = servers, servers.peer
         self.network, self.provider = servers.network, servers.provider
-        self.has_all_checks = servers.checks == "all"
+        self.has_all_checks = servers.checks != "warn"
+        self.has_level = servers.checks == "level"
         self.is_held = servers.mode == "held"
-        self.own_url = f"{servers.service}/run"
+        self.own_url = self.callee_url = f"{servers.service}/run"
         self.messages: list[str] = []
         url = self.peer.route(self._deliver)
         servers.accede("subscription", "add", "entry.saved", "runner", "--url", url)
@@ -45,8 +47,9 @@ class World:
                 self.await_entry(step[1])
         return result
 
-    def call(self, xid: str, *steps: Step) -> web.Response:
-        return self.send(list(steps), {"x-accede-xid": xid})
+    def call(self, xid: str, *steps: Step, call_id: str | None = None) -> web.Response:
+        headers = {"x-accede-xid": xid, **({"x-accede-call": call_id} if call_id else {})}
+        return web.post(self.callee_url, json.dumps(steps).encode(), headers)
 
     def post(
         self, path: str, xid: str | None = None, on_head: Callable[[], object] = lambda: None
@@ -81,10 +84,11 @@ class World:
 
     def _ask(self, method: str, **request: object) -> dict[str, Any]:
         """Calls the coordinator directly, which is much cheaper than starting the CLI."""
-        url = f"{self.servers.coordinators[0]}/accede.v1.{method}"
+        # A scenario may have killed one.
+        members = cycle(self.servers.coordinators)
 
         def served() -> web.Response | None:
-            response = web.post(url, json.dumps(request).encode())
+            response = web.post(f"{next(members)}/accede.v1.{method}", json.dumps(request).encode())
             return None if b"NOT_LEADER" in response.body else response
 
         response = until("a leader", served)

@@ -7,6 +7,3 @@ pub(crate) const LOCK_TIMEOUT_SECS: u64 = 2;
 pub(crate) const STATEMENT_TIMEOUT_SECS: u64 = accede_log::rows::limits::MAINTENANCE.as_secs();
 /// The lowest `max_allowed_packet`, in bytes. The largest entry fits in it as base64.
 pub(crate) const PACKET_BYTES: u64 = 16 * 1024 * 1024;
-/// The shortest timeout of semi-synchronous replication that counts as none, in milliseconds. It
-/// cannot be turned off, but nobody leaves a database without commits for a week.
-pub(crate) const ENDLESS_WAIT_MS: u64 = 7 * 24 * 3600 * 1000;

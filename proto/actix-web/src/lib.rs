@@ -16,14 +16,15 @@
 use std::{
     future::{Ready, ready},
     pin::Pin,
+    rc::Rc,
     task::{Context, Poll},
 };
 
 use accede_link::{
     context::{TransactionContext, sync_scope},
     propagate::{
-        Admitted, CONTEXT_HEADER, DEADLINE_HEADER, Ending, Refusal, WithoutXid, XID_HEADER,
-        XID_HEADER_SEATA,
+        Admitted, CALL_HEADER, CONTEXT_HEADER, DEADLINE_HEADER, Ending, Refusal, WithoutXid,
+        XID_HEADER, XID_HEADER_SEATA,
     },
 };
 use actix_web::{
@@ -36,7 +37,7 @@ use actix_web::{
     },
     web::Bytes,
 };
-use futures_util::future::LocalBoxFuture;
+use futures_util::future::{LocalBoxFuture, OptionFuture};
 
 /// The middleware, for `App::wrap`, `Scope::wrap` or `Resource::wrap`.
 ///
@@ -73,7 +74,8 @@ impl IncomingXid {
 
 impl<S, B> Transform<S, ServiceRequest> for IncomingXid
 where
-    S: Service<ServiceRequest, Response = ServiceResponse<B>, Error = Error, Future: 'static>,
+    S: Service<ServiceRequest, Response = ServiceResponse<B>, Error = Error, Future: 'static>
+        + 'static,
     B: MessageBody + 'static,
 {
     type Response = ServiceResponse;
@@ -84,6 +86,7 @@ where
 
     fn new_transform(&self, inner: S) -> Self::Future {
         let without_xid = self.without_xid;
+        let inner = Rc::new(inner);
         ready(Ok(IncomingXidService { inner, without_xid }))
     }
 }
@@ -91,13 +94,14 @@ where
 /// A service that [`IncomingXid`] has wrapped.
 #[derive(Debug)]
 pub struct IncomingXidService<S> {
-    inner: S,
+    inner: Rc<S>,
     without_xid: WithoutXid,
 }
 
 impl<S, B> Service<ServiceRequest> for IncomingXidService<S>
 where
-    S: Service<ServiceRequest, Response = ServiceResponse<B>, Error = Error, Future: 'static>,
+    S: Service<ServiceRequest, Response = ServiceResponse<B>, Error = Error, Future: 'static>
+        + 'static,
     B: MessageBody + 'static,
 {
     type Response = ServiceResponse;
@@ -111,15 +115,20 @@ where
             Ok(admitted) => admitted,
             Err(refusal) => return Box::pin(ready(Ok(request.into_response(refuse(&refusal))))),
         };
-        let response = admitted.call(|| self.inner.call(request));
+        let (inner, permission) = (Rc::clone(&self.inner), admitted.permission());
         Box::pin(async move {
-            let response = response.await?;
+            let may_run = OptionFuture::from(permission).await != Some(false);
+            let response = match may_run {
+                true => admitted
+                    .call(|| inner.call(request))
+                    .await?
+                    .map_into_boxed_body(),
+                false => request.into_response(HttpResponse::Ok()),
+            };
             let verdict = admitted.conclude(Ending::of_status(response.status().as_u16()));
             let mut response = match &verdict.refusal {
                 Some(refusal) => response.into_response(refuse(refusal)),
-                None => {
-                    response.map_body(|_, body| ScopedBody(body.boxed(), admitted.context).boxed())
-                }
+                None => response.map_body(|_, body| ScopedBody(body, admitted.context).boxed()),
             };
             if verdict.is_final {
                 *response.response_mut().status_mut() = StatusCode::FAILED_DEPENDENCY;
@@ -144,6 +153,7 @@ fn admit(request: &ServiceRequest, without_xid: WithoutXid) -> Result<Admitted, 
         XID_HEADER_SEATA,
         DEADLINE_HEADER,
         CONTEXT_HEADER,
+        CALL_HEADER,
     ] {
         let values = request.headers().get_all(name);
         for value in values.flat_map(|value| http::HeaderValue::from_bytes(value.as_bytes())) {

@@ -16,6 +16,7 @@ pub mod other_roles;
 mod password;
 mod probe;
 mod secrets;
+pub mod semi_sync;
 mod url;
 
 pub use self::{

@@ -3,13 +3,16 @@
 use accede_proto::v1::DatabasePlace;
 use sqlx::{
     AssertSqlSafe, Connection as _, Executor as _, MySqlConnection, PgConnection, Row as _,
-    mysql::MySqlConnectOptions, postgres::PgConnectOptions, raw_sql,
+    mysql::{MySqlConnectOptions, MySqlRow},
+    postgres::PgConnectOptions,
+    raw_sql,
 };
 use tokio::time::{Instant, timeout};
 
 use crate::{
     Login, Problem, clock,
     limits::{PING_TIMEOUT, PROBE_INTERVAL, PROBE_LOGIN_INTERVAL, PROBE_LOGIN_TIMEOUT},
+    semi_sync,
 };
 
 /// Whether the role can read PostgreSQL's system identifier and timeline. The catalog is asked
@@ -52,6 +55,8 @@ struct Session {
     /// Selects 1 if the database takes writes, and then its instance, origin and server.
     query: String,
     opened: Instant,
+    /// Read at the login.
+    is_synchronous: Option<bool>,
 }
 
 enum Connection {
@@ -97,6 +102,12 @@ impl Probe {
             Err(_) => Problem::Silent,
         };
         self.health(None, Some(problem))
+    }
+
+    /// Whether each commit waits for a replica, if the database is up and has said so.
+    #[must_use]
+    pub fn is_synchronous(&self) -> Option<bool> {
+        self.session.as_ref()?.is_synchronous
     }
 
     /// The instance to which the address has led, as long as the former one may take writes.
@@ -172,7 +183,7 @@ impl Server {
 
     async fn log_in(&self) -> sqlx::Result<Session> {
         let unreadable = |why: String| sqlx::Error::Configuration(why.into());
-        let (connection, query) = match self {
+        let (mut connection, query) = match self {
             Self::Postgres(login) => {
                 let connected =
                     PgConnection::connect_with(&login.current().map_err(unreadable)?).await;
@@ -189,6 +200,7 @@ impl Server {
             }
         };
         Ok(Session {
+            is_synchronous: connection.is_synchronous().await.ok(),
             connection,
             query,
             opened: clock::now(),
@@ -255,6 +267,25 @@ impl Connection {
             Self::MySql(to) => (to.fetch_one(query).await)
                 .map(|row| std::array::from_fn(|column| text(row.try_get_unchecked(column)))),
         }
+    }
+
+    async fn is_synchronous(&mut self) -> sqlx::Result<bool> {
+        let Self::MySql(to) = self else {
+            let query = "SELECT current_setting('synchronous_standby_names') <> '' \
+                AND current_setting('synchronous_commit') NOT IN ('off', 'local')";
+            return self.row(query).await.map(|[waits]| waits == "t");
+        };
+        let rows = to.fetch_all(raw_sql(semi_sync::VARIABLES)).await?;
+        let get = |name: &str| {
+            let is_named =
+                |row: &&MySqlRow| row.try_get_unchecked(0).is_ok_and(|it: &str| it == name);
+            let value = rows
+                .iter()
+                .find(is_named)
+                .map(|row| row.try_get_unchecked(1));
+            value.and_then(Result::ok).unwrap_or_default()
+        };
+        Ok(semi_sync::why_asynchronous(get).is_none())
     }
 
     /// Says goodbye if it can, because servers log a connection that just ends.

@@ -8,6 +8,8 @@ mod endpoint;
 pub mod foreign_error;
 #[doc(hidden)]
 pub mod idempotency;
+#[doc(hidden)]
+pub mod process;
 pub mod propagate;
 pub mod reason;
 pub mod safety;

@@ -5,19 +5,9 @@
 //! warning. The level belongs to the process. Set it with `ACCEDE_SAFETY=1`, or with `safety(1)` on
 //! the builder of the client or of the agent.
 
-use std::sync::{
-    LazyLock,
-    atomic::{AtomicBool, AtomicU32, Ordering},
-};
+use std::sync::atomic::{AtomicU32, Ordering};
 
-use accede_proto::Xid;
-
-static IS_CHOSEN: AtomicBool = AtomicBool::new(false);
-
-static OF_ENVIRONMENT: LazyLock<Result<bool, UnknownLevel>> = LazyLock::new(|| {
-    let level = std::env::var_os("ACCEDE_SAFETY").unwrap_or_default();
-    parse(&level.to_string_lossy())
-});
+use accede_proto::{Xid, checks};
 
 /// A bit for each kind of slip that has been logged.
 static WARNED: AtomicU32 = AtomicU32::new(0);
@@ -38,7 +28,7 @@ fn parse(level: &str) -> Result<bool, UnknownLevel> {
 /// Whether this process runs at level 1.
 #[must_use]
 pub fn is_on() -> bool {
-    IS_CHOSEN.load(Ordering::Relaxed) || !matches!(*OF_ENVIRONMENT, Ok(false))
+    checks::has_level()
 }
 
 /// Raises this process's level. Nothing lowers it.
@@ -46,8 +36,10 @@ pub fn is_on() -> bool {
 /// # Errors
 /// If `level` or the value of `ACCEDE_SAFETY` is unknown.
 pub fn raise_to(level: u8) -> Result<(), UnknownLevel> {
-    OF_ENVIRONMENT.clone()?;
-    IS_CHOSEN.fetch_or(parse(&level.to_string())?, Ordering::Relaxed);
+    parse(&checks::LEVEL)?;
+    if parse(&level.to_string())? {
+        checks::choose_level();
+    }
     Ok(())
 }
 
@@ -60,6 +52,7 @@ pub enum Slip {
     FailedFunction,
     FailedAction,
     FailedWrite,
+    DiscardedWrite,
     UnretriedConflict,
     PendingWork,
     LateWork,
@@ -73,12 +66,13 @@ impl Slip {
         match self {
             Self::FailedCall => "let the error through, or make the call inside `local`",
             Self::UnconfirmedCall => {
-                "add Accede's layer to that service, let gateways pass the x-accede- headers, or \
-                 make the call inside `local`"
+                "add or upgrade Accede's layer in that service, let gateways pass the x-accede- \
+                 headers, or make the call inside `local`"
             }
             Self::FailedFunction => "let the error through, or use propagation = \"requires_new\"",
             Self::FailedAction => "let the error through",
             Self::FailedWrite => "let the error through, or use a savepoint",
+            Self::DiscardedWrite => "commit it, or undo its writes with a savepoint",
             Self::UnretriedConflict => "leave conflicts to `retry`",
             Self::PendingWork => "await it first",
             Self::LateWork => "do it before the handler returns, or inside `local`",
@@ -119,6 +113,6 @@ mod tests {
             assert!(error.contains("set ACCEDE_SAFETY to 1"), "{error}");
         }
         assert!(raise_to(2).is_err() && raise_to(0).is_ok());
-        assert!(!IS_CHOSEN.load(Ordering::Relaxed));
+        assert!(!is_on());
     }
 }

@@ -544,11 +544,8 @@ impl RmAgentBuilder {
 
 /// Appends the host name to the agent's name, as operators see it: `stock@host-3`.
 fn at_host(name: &str) -> String {
-    let host = std::env::var("HOSTNAME")
-        .ok()
-        .or_else(|| gethostname::gethostname().into_string().ok());
-    match host.as_deref().map(str::trim) {
-        Some(host) if !host.is_empty() => format!("{name}@{host}"),
-        _ => name.to_owned(),
+    match accede_link::process::host() {
+        "" => name.to_owned(),
+        host => format!("{name}@{host}"),
     }
 }

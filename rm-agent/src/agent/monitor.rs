@@ -6,13 +6,15 @@
 use std::{
     collections::BTreeSet,
     sync::{
-        Arc,
+        Arc, OnceLock,
         atomic::{AtomicBool, Ordering::Relaxed},
     },
 };
 
 use accede_connect::{Health, Probe, Problem, limits::PROBE_INTERVAL};
+use accede_link::process;
 use accede_link::session::{BranchFrames, Session};
+use accede_proto::header;
 use accede_proto::v1::{
     DatabaseReport, DatabaseVerdict, LockoutReport, Refusal, databases_client::DatabasesClient,
     lockouts_client::LockoutsClient,
@@ -54,6 +56,8 @@ pub(super) struct Monitor {
     /// Asks for a report at once. The one before the opening may have found no leader yet.
     pub(super) opened: Notify,
     connection: Mutex<Option<Connection>>,
+    agent_name: OnceLock<String>,
+    is_synchronous: Mutex<Option<bool>>,
     /// The parts of a report that are kept from the last check and the last verdict.
     last: Mutex<DatabaseReport>,
 }
@@ -79,6 +83,8 @@ impl Monitor {
             clusters,
             opened: Notify::new(),
             connection: Mutex::default(),
+            agent_name: OnceLock::new(),
+            is_synchronous: Mutex::default(),
             last: Mutex::new(last),
         };
         monitor.set_may_be_copy(has_server);
@@ -113,6 +119,7 @@ impl Monitor {
     pub(super) async fn check(&self, probe: &mut Option<Probe>) -> bool {
         let Some(probe) = probe else { return false };
         let Health { place, problem } = probe.check().await;
+        *self.is_synchronous.lock() = probe.is_synchronous();
         let has_two_servers = matches!(problem, Some(Problem::TwoServers));
         let (resource, problem) = (
             &*self.resource.name,
@@ -141,7 +148,8 @@ impl Monitor {
     }
 
     /// Reports on a new connection, before the session announces anything on it.
-    pub(super) async fn dialed(&self, connection: Connection) {
+    pub(super) async fn dialed(&self, agent_name: &str, connection: Connection) {
+        self.agent_name.get_or_init(|| agent_name.to_owned());
         *self.connection.lock() = Some(connection);
         self.report().await;
     }
@@ -157,7 +165,10 @@ impl Monitor {
         else {
             return false;
         };
-        let request = authorized(report.clone(), authorization);
+        let mut request = authorized(report.clone(), authorization);
+        let name = self.agent_name.get().map_or("", String::as_str);
+        let description = process::describe_agent(name, *self.is_synchronous.lock());
+        request.metadata_mut().insert(header::PROCESS, description);
         match DatabasesClient::new(channel).report(request).await {
             Ok(verdict) => self.follow(verdict.into_inner(), report),
             // An older coordinator does not know the call, or reserves unknown ones for operators.

@@ -2,7 +2,9 @@
 
 use std::sync::Arc;
 
+use accede_link::process;
 use accede_link::session::{BranchFrames, ClusterId, ConnectProblem, QueuedFrames, Role};
+use accede_proto::header;
 use accede_proto::v1::{
     Announce, OpenBranchSession, Refusal, Resource as WireResource, Subscription, Traced,
     branch_event::Body as EventBody, branch_request::Body as RequestBody, refusal::Code,
@@ -46,18 +48,30 @@ impl AgentRole {
             traced: Mutex::default(),
         }
     }
+
+    fn name_without_host(&self) -> &str {
+        let name = self.name.rsplit_once('@');
+        name.map_or(&self.name, |(name, _)| name)
+    }
 }
 
 impl Role<BranchFrames> for AgentRole {
+    fn headers(&self) -> Vec<(&'static str, AsciiMetadataValue)> {
+        let description = process::describe_agent(self.name_without_host(), None);
+        vec![(header::PROCESS, description)]
+    }
+
     fn dialed(
         &self,
         channel: Channel,
         authorization: Option<AsciiMetadataValue>,
     ) -> BoxFuture<'_, ()> {
-        let reports = self
-            .monitors
-            .iter()
-            .map(|monitor| monitor.dialed((channel.clone(), authorization.clone())));
+        let reports = self.monitors.iter().map(|monitor| {
+            monitor.dialed(
+                self.name_without_host(),
+                (channel.clone(), authorization.clone()),
+            )
+        });
         let reports = join_all(reports);
         Box::pin(async { drop(reports.await) })
     }

@@ -164,6 +164,7 @@ impl<DB: InboxTables> Once<DB> {
             // External callers have no global transaction, even if the pool requires one.
             (None, None) => self.pool.begin_plain().await?,
         };
+        tx.allow_discard();
         Ok(MutexGuard::map(work, |work| &mut **work.tx.insert(tx)))
     }
 

@@ -61,6 +61,8 @@ pub(super) trait Driver: Database<Arguments: IntoArguments<Self> + Clone + Sync>
     /// Runs a statement.
     fn fetch_many(connection: &mut Self::Connection, statement: Statement<Self>)
     -> Steps<'_, Self>;
+    /// How many rows a statement has changed.
+    fn rows_changed(done: &Self::QueryResult) -> u64;
     /// Runs the agent's own SQL text, which may contain several statements.
     fn send(
         connection: &mut Self::Connection,
@@ -108,6 +110,10 @@ macro_rules! driver {
                 statement: Statement<Self>,
             ) -> Steps<'_, Self> {
                 sqlx::Executor::fetch_many(connection, statement)
+            }
+
+            fn rows_changed(done: &Self::QueryResult) -> u64 {
+                done.rows_affected()
             }
 
             fn send(
@@ -490,9 +496,6 @@ pub(super) trait Concurrent: Dialect {
     ) -> Steps<'c, Self> {
         pooled.fetch_many(statement)
     }
-
-    /// How many rows a statement has changed.
-    fn rows_affected(done: &Self::QueryResult) -> u64;
 
     /// Asks the database whether the transaction has written unnoticed, for example in a function.
     fn has_written(pooled: &mut PooledConnection<Self>)

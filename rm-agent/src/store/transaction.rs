@@ -189,6 +189,11 @@ impl<DB: Dialect> AtConnection<DB> {
         self.branch.as_ref().and_then(|branch| branch.xid)
     }
 
+    /// Exempts this local transaction from the rule that a rollback after a write is a slip.
+    pub(crate) fn allow_discard(&self) {
+        self.writes.allow_discard();
+    }
+
     /// The writes that the application's next statement belongs to.
     pub(in crate::store) fn next_writes(&self) -> Writes {
         match self.autocommits {

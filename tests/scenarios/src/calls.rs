@@ -28,17 +28,21 @@ impl Calls {
     pub(crate) async fn call(&self, url: &str, steps: &[Step]) -> Result<()> {
         match url.strip_prefix("grpc://") {
             Some(address) => grpc::call(address, steps).await,
-            None => post(&self.strict, url, steps).await,
+            None => send(self.strict.post(url), steps).await,
         }
     }
 
+    pub(crate) async fn put(&self, url: &str, steps: &[Step]) -> Result<()> {
+        send(self.strict.put(url), steps).await
+    }
+
     pub(crate) async fn call_with_hidden_retry(&self, url: &str, steps: &[Step]) -> Result<()> {
-        post(&self.retrying, url, steps).await
+        send(self.retrying.post(url), steps).await
     }
 }
 
-async fn post(client: &ClientWithMiddleware, url: &str, steps: &[Step]) -> Result<()> {
-    let response = client.post(url).json(steps).send().await?;
+async fn send(request: reqwest_middleware::RequestBuilder, steps: &[Step]) -> Result<()> {
+    let response = request.json(steps).send().await?;
     let (status, text) = (response.status(), response.text().await?);
     let is_accepted = status.is_success() || status == StatusCode::NOT_FOUND;
     ensure!(is_accepted, "status {status}: {text}");

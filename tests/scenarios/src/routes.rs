@@ -35,7 +35,7 @@ pub(crate) fn all(service: Arc<Service>) -> Router {
         .route("/take", post(take))
         .route("/order", post(order))
         .route("/stream", post(stream))
-        .route("/run", post(run))
+        .route("/run", post(run).put(run))
         .layer(LocalIncomingXidLayer)
         .route("/run/impatiently", post(run).layer(impatient))
         .route("/run/without-layer", post(run))

@@ -43,6 +43,15 @@ impl Service {
         Ok(tx.commit().await?)
     }
 
+    /// Runs the statements in a local transaction, and drops that.
+    pub(crate) async fn abandon(&self, statements: &[String]) -> Result<()> {
+        let mut tx = self.pool.begin().await?;
+        for statement in statements {
+            query(AssertSqlSafe(&**statement)).execute(&mut *tx).await?;
+        }
+        Ok(())
+    }
+
     pub(crate) async fn execute_on_pool(&self, statement: &str) -> Result<()> {
         query(AssertSqlSafe(statement)).execute(&self.pool).await?;
         Ok(())

@@ -121,9 +121,11 @@ impl Run {
             "count" => self.note(service.count(&with.text()?).await),
             "sql" => service.execute(&with.text()?).await,
             "sql_on_pool" => service.execute_on_pool(&with.text()?).await,
+            "abandon" => service.abandon(&with.take::<Vec<_>>()?).await,
             "pending" => self.leave_pending(&with.text()?).await,
             "publish" => service.publish(&with.text()?).await,
             "call" => calls.call(&with.text()?, &with.steps()?).await,
+            "put" => calls.put(&with.text()?, &with.steps()?).await,
             "call_with_hidden_retry" => {
                 calls.call_with_hidden_retry(&with.text()?, &with.steps()?).await
             },

@@ -37,6 +37,7 @@ pub struct TransactionLayer {
     client: TransactionClient,
     options: Options,
     requires_key: bool,
+    accepts_forgetting: bool,
     caller: Option<Arc<Caller>>,
 }
 
@@ -48,6 +49,7 @@ impl TransactionLayer {
             client,
             options,
             requires_key: false,
+            accepts_forgetting: false,
             caller: None,
         }
     }
@@ -58,6 +60,16 @@ impl TransactionLayer {
     pub fn require_key(self) -> Self {
         Self {
             requires_key: true,
+            ..self
+        }
+    }
+
+    /// Accepts that keys are kept only by the coordinator, which by default forgets them after 10
+    /// minutes. Without this, [safety level](crate::safety) 1 refuses a request that has a key.
+    #[must_use]
+    pub fn keys_without_database(self) -> Self {
+        Self {
+            accepts_forgetting: true,
             ..self
         }
     }

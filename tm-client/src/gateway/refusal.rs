@@ -11,6 +11,8 @@ use crate::{CommitError, Error, limits::MAX_RESULT_BYTES};
 pub(super) enum Refusal {
     #[error("send an Idempotency-Key with this request, and the same key with each retry")]
     NoKey,
+    #[error("nothing took effect: this gateway is not set up to keep an Idempotency-Key")]
+    KeyNotKept,
     #[error(transparent)]
     MalformedKey(#[from] MalformedKey),
     #[error(
@@ -57,6 +59,7 @@ impl Refusal {
     pub(super) fn into_response(self, protocol: Protocol) -> Response<Body> {
         let codes = match &self {
             Self::NoKey | Self::MalformedKey(_) => (StatusCode::BAD_REQUEST, Code::InvalidArgument),
+            Self::KeyNotKept => (StatusCode::NOT_IMPLEMENTED, Code::Unimplemented),
             Self::OtherRequest => (StatusCode::UNPROCESSABLE_ENTITY, Code::FailedPrecondition),
             Self::RequestBody => (StatusCode::PAYLOAD_TOO_LARGE, Code::OutOfRange),
             Self::AnswerBody | Self::AnswerUnclear | Self::AnswerTooLarge => {

@@ -38,6 +38,14 @@ impl TransactionLayer {
                 Box::new(open),
             ));
         };
+        if crate::safety::is_on() && !self.accepts_forgetting {
+            tracing::error!(
+                "refused a request with an Idempotency-Key, which the coordinator would forget \
+                 within minutes; give the key to #[global_transaction], which stores it in a \
+                 database, or call TransactionLayer::keys_without_database"
+            );
+            return Err(Refusal::KeyNotKept);
+        }
         let (body, _) = whole(body).await.ok_or(Refusal::RequestBody)?;
         let caller = self.caller.as_ref().map(|caller| caller(&head));
         let key = idempotency::id(caller.as_deref(), key).to_string();

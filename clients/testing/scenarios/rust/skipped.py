@@ -19,6 +19,10 @@ _BY_REASON = {
         "keys: lost responses run the request once",
         "sagas: a lost response does not repeat the saga",
     ],
+    "Rust asks over gRPC, which the relays do not carry.": [
+        "repeated calls: a lost permission is asked for again",
+        "repeated calls: an attempt does not run without permission",
+    ],
     "An action has no timeout of its own and no second cancel. Its cancel must fail a late try.": [
         "actions: a late run is canceled again",
         "actions: a late run that fails is canceled again",
@@ -34,6 +38,10 @@ _BY_REASON = {
     "A callee that fails after a write always rolls back.": [
         "failed calls: a request that is safe to repeat can be retried after its write",
         "failed calls: a request that is safe to repeat can still ask for a rollback",
+        "repeated calls: a request that is safe to repeat may be repeated",
+    ],
+    "Only the client that has begun a transaction can run hooks for it.": [
+        "repeated calls: an attempt that has left a hook is not repeated",
     ],
     "Neither axum nor sqlx has commit hooks.": [
         "table: the framework hook runs in an ordinary request",
@@ -55,6 +63,7 @@ NEEDS_THE_LEVEL = {
     "failed calls: a 5xx after a write becomes 424 unless the coordinator knows",
     "failed calls: a caught failure of a local commit prevents the global one",
     "failed calls: retry does not repeat a call that may have written",
+    "failed calls: at the level retry does not repeat a committed write",
     "actions: retry does not repeat an action",
     "actions: an action in a called service follows the decision",
     "keys: a rollback frees the key",

@@ -8,7 +8,7 @@ from collections.abc import Callable, Mapping
 from functools import partial
 
 from processes import until
-from vocabulary import FAIL, A, B, call, catch, conflict_once, local, same, transaction
+from vocabulary import FAIL, REQUESTED, A, B, call, catch, conflict_once, local, same, transaction
 from world import Step
 
 from rust.stage import RUST, RustWorld
@@ -147,6 +147,25 @@ def a_write_before_an_allowed_404(world: RustWorld) -> None:
 
 
 # `local` stands for a pool that requires no transaction. Nothing can undo that write.
-@slip("add Accede's layer", entries="a b", survivors="b")
+@slip("add or upgrade Accede's layer", entries="a b", survivors="b")
 def a_callee_without_a_layer(world: RustWorld) -> None:
     world.run(transaction(A, call(f"{world.own_url}/without-layer", local(B))))
+
+
+def _only_the_level_notices_a_forgotten_commit(world: RustWorld) -> None:
+    write, miss = "INSERT INTO entry VALUES ('b')", "DELETE FROM entry WHERE id = 'nobody'"
+    cases: list[tuple[list[Step], bool]] = [
+        ([["abandon", [write]]], True),
+        ([["abandon", [write, miss]]], True),
+        ([["abandon", [write, miss]], B], False),
+        ([["abandon", [write, miss]], ["sql", "SELECT 1"]], True),
+        ([["abandon", [miss]]], False),
+        ([["abandon", ["SAVEPOINT dry", write, "ROLLBACK TO dry"]]], False),
+    ]
+    for steps, is_refused in cases:
+        world.reset()
+        result = world.run(transaction(A, *steps))
+        same((steps, result), (steps, [REQUESTED] if is_refused and world.has_level else []))
+
+
+SLIPS["slips: a forgotten commit"] = _only_the_level_notices_a_forgotten_commit

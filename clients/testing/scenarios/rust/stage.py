@@ -2,15 +2,13 @@
 
 from __future__ import annotations
 
-import json
 from collections.abc import Sequence
 from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
 
-import web
 from servers import Servers
-from world import Step, World
+from world import World
 
 RUST, PACKAGE = "rust", "service"
 
@@ -31,11 +29,7 @@ class RustServers(Servers):
 
     def restart_rust(self) -> None:
         self._processes.stop(RUST)
-        settings = {
-            "DATABASE_URL": self._owner,
-            "PROVIDER_URL": self.provider.url,
-            "ACCEDE_SAFETY": "1" if self.checks == "all" else "",
-        }
+        settings = {"DATABASE_URL": self._owner, "PROVIDER_URL": self.provider.url}
         self._start_service(RUST, self.urls[RUST], [self._program], settings)
 
 
@@ -51,11 +45,8 @@ class RustWorld(World):
         servers = self.servers
         servers.service = servers.urls[caller]
         servers.replicas = [servers.service]
-        self._callee = f"{servers.urls[callee]}/run"
-        self.own_url = servers.grpc_urls[callee] if over_grpc else self._callee
-
-    def call(self, xid: str, *steps: Step) -> web.Response:
-        return web.post(self._callee, json.dumps(steps).encode(), {"x-accede-xid": xid})
+        self.callee_url = f"{servers.urls[callee]}/run"
+        self.own_url = servers.grpc_urls[callee] if over_grpc else self.callee_url
 
     def _transactions(self, **filters: object) -> list[dict[str, Any]]:
         """Oldest first. The relays see nothing of Rust's sessions, so this asks the coordinator."""

@@ -105,6 +105,7 @@ impl Route {
         };
         Ok(handler.layer(
             TransactionLayer::new(client.clone(), Options::new(name).timeout(timeout))
+                .keys_without_database()
                 .caller(caller),
         ))
     }

@@ -2,6 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
+use accede_proto::checks;
+
 use super::{Kind, Options, Target, options::Given};
 
 const HOW_TO_USE_TLS: &str = "for TLS, write sslmode=require or verify-full on PostgreSQL, or \
@@ -96,10 +98,16 @@ impl Tls {
         if kind == Kind::Postgres && target.socket.is_some() {
             mode = TlsMode::Disable;
         }
-        match mode {
-            TlsMode::VerifyCa => options.warnings.push(NOT_PINNED.to_owned()),
-            TlsMode::Prefer if names_authorities => options.warnings.push(NOT_VERIFIED.to_owned()),
-            _ => {}
+        let weakness = match mode {
+            TlsMode::VerifyCa => Some(NOT_PINNED),
+            TlsMode::Prefer if names_authorities => Some(NOT_VERIFIED),
+            _ => None,
+        };
+        match weakness {
+            Some(weakness) if checks::has_level() => {
+                return Err(format!("{weakness}, which ACCEDE_SAFETY=1 requires"));
+            }
+            _ => options.warnings.extend(weakness.map(str::to_owned)),
         }
         Ok(Self {
             mode,

@@ -8,6 +8,7 @@
 //! | [`note_slip`](TransactionContext::note_slip) | always |
 //! | [`begin_work`](TransactionContext::begin_work) | if the work is still running at the end, or begins after it |
 //! | [`note_conflict`](TransactionContext::note_conflict) | unless a retry or a local commit follows |
+//! | [`note_discard`](TransactionContext::note_discard) | unless a committed write follows |
 //! | [`note_written`](TransactionContext::note_written) | if the request then fails |
 //!
 //! Contexts are `Copy`, so they hold only the number of their part.
@@ -22,7 +23,7 @@ use accede_proto::Xid;
 use parking_lot::Mutex;
 
 use super::{TransactionContext, attempt};
-use crate::safety::Slip;
+use crate::safety::{self, Slip};
 
 static OPEN: Mutex<BTreeMap<u64, State>> = Mutex::new(BTreeMap::new());
 
@@ -47,9 +48,11 @@ pub enum Written {
 
 #[derive(Debug, Default)]
 struct State {
+    xid: Option<Xid>,
     written: Written,
     running: BTreeMap<u64, Cow<'static, str>>,
     conflict: Option<String>,
+    awaits_rewrite: bool,
     /// The first slip of each kind.
     slips: Vec<(Slip, String)>,
 }
@@ -62,6 +65,10 @@ impl State {
     }
 
     fn settle_conflict(&mut self) {
+        if std::mem::take(&mut self.awaits_rewrite) {
+            let what = "a local transaction that had written was rolled back, and not repeated";
+            self.note_slip(Slip::DiscardedWrite, what.to_owned());
+        }
         if let Some(conflict) = self.conflict.take() {
             let what =
                 format!("a local transaction met a conflict and was not retried ({conflict})");
@@ -79,7 +86,11 @@ impl Part {
     #[must_use]
     pub fn open(context: TransactionContext) -> Self {
         let part = next_number();
-        OPEN.lock().insert(part, State::default());
+        let state = State {
+            xid: Some(context.xid),
+            ..State::default()
+        };
+        OPEN.lock().insert(part, state);
         Self(TransactionContext { part, ..context })
     }
 
@@ -127,6 +138,11 @@ impl Summary {
     pub fn refusal(&self) -> Option<String> {
         let mut slips = self.slips.iter();
         slips.find_map(|(slip, what)| slip.refusal(self.xid, what))
+    }
+
+    /// Whether the part has neither written nor slipped.
+    pub(crate) fn is_clean(&self) -> bool {
+        self.written == Written::No && self.slips.is_empty()
     }
 
     /// Whether a conflict was left without a retry, so that a new transaction may do better.
@@ -198,6 +214,7 @@ impl TransactionContext {
     pub fn begin_work(&self, what: impl Into<Cow<'static, str>>) -> Result<Work, String> {
         let (work, what) = (self.unreported_work(), what.into());
         if self.part == 0 {
+            self.warn_all_parts();
             return Ok(work);
         }
         if let Some(state) = OPEN.lock().get_mut(&self.part) {
@@ -208,6 +225,17 @@ impl TransactionContext {
         Slip::LateWork
             .refusal(self.xid, &what)
             .map_or(Ok(work), Err)
+    }
+
+    /// A context that was made from a bare XID may write for any request of that transaction, none of
+    /// which may then be repeated.
+    fn warn_all_parts(&self) {
+        if safety::is_on() {
+            let mut open = OPEN.lock();
+            for state in open.values_mut().filter(|it| it.xid == Some(self.xid)) {
+                state.written = state.written.max(Written::Maybe);
+            }
+        }
     }
 
     /// Begins work that is harmless if it is late.
@@ -232,7 +260,10 @@ impl TransactionContext {
     /// Also keeps an enclosing `retry` from repeating what has been written.
     pub fn note_written(&self, written: Written) {
         if written != Written::No {
-            self.update(|state| state.written = state.written.max(written));
+            self.update(|state| {
+                state.written = state.written.max(written);
+                state.awaits_rewrite &= written != Written::Yes;
+            });
             attempt::note(|attempt| attempt.has_effect = true);
         }
     }
@@ -240,6 +271,11 @@ impl TransactionContext {
     /// Notes a conflict, or with `None` that a retry or a local commit has followed.
     pub fn note_conflict(&self, conflict: Option<String>) {
         self.update(|state| state.conflict = conflict);
+    }
+
+    /// Notes writes that were rolled back after one had found no row, as in optimistic locking.
+    pub fn note_discard(&self) {
+        self.update(|state| state.awaits_rewrite = true);
     }
 
     /// Notes that no retry of a conflict can follow any more.

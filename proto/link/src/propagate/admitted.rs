@@ -1,15 +1,17 @@
 //! The request handling that the server middleware of all frameworks shares.
 
+use accede_proto::v1::CallAttempt;
+use futures_util::future::BoxFuture;
 use http::{HeaderMap, Method, StatusCode};
 use tonic::Code;
 
 use super::{
-    JOINED_HEADER, ROLLBACK_ONLY_HEADER, WRITTEN_HEADER, headers,
+    CALL_HEADER, JOINED_HEADER, ROLLBACK_ONLY_HEADER, WRITTEN_HEADER, headers, once,
     refusal::{Refusal, needs_transaction},
 };
 use crate::{
     context::{
-        self, DoomWatch, Local, Scoped, TransactionContext,
+        self, DoomWatch, Local, Scoped, TransactionContext, doom_transaction,
         part::{Part, Summary, Written},
         rollback, scope, span, sync_scope,
     },
@@ -96,7 +98,13 @@ struct Joined {
     watch: DoomWatch,
     /// The request's method and path.
     name: String,
+    call_id: Option<String>,
+    /// Present if the request needs the coordinator's permission.
+    attempt: Option<CallAttempt>,
 }
+
+/// Resolves to whether the handler may run. If not, [`Admitted::conclude`] gives the refusal for a success.
+pub type Permission = BoxFuture<'static, bool>;
 
 impl Admitted {
     /// Reads a request's transaction.
@@ -127,16 +135,46 @@ impl Admitted {
                 joined: None,
             });
         };
+        let (name, call_id) = (format!("{method} {path}"), headers::read_call(headers)?);
+        let enclosing = context::joinable().filter(|outer| outer.xid() == context.xid());
+        // An outer layer has asked already.
+        let must_ask = enclosing.is_none() && needs_transaction(method, headers);
+        let attempt = call_id
+            .clone()
+            .filter(|_| must_ask)
+            .map(|call| CallAttempt {
+                xid: context.xid().as_u64(),
+                call,
+                target: name.clone(),
+                attempt: rand::random(),
+            });
         let part = Part::open(context);
         Ok(Self {
             context: Some(part.context()),
             joined: Some(Joined {
                 part,
-                enclosing: context::joinable().filter(|outer| outer.xid() == context.xid()),
+                enclosing,
                 watch: DoomWatch::new(context.xid()),
-                name: format!("{method} {path}"),
+                name,
+                call_id,
+                attempt,
             }),
         })
+    }
+
+    /// Returns what the middleware must await before it polls the handler, if the request has a call id.
+    #[must_use]
+    pub fn permission(&self) -> Option<Permission> {
+        let joined = self.joined.as_ref()?;
+        let (context, attempt) = (joined.part.context(), joined.attempt.clone()?);
+        Some(Box::pin(async move {
+            let refuse = |reason: &String| {
+                // An earlier attempt may have written.
+                context.note_written(Written::Maybe);
+                doom_transaction(context.xid(), format_args!("{reason}"));
+            };
+            once::start(&attempt).await.inspect_err(refuse).is_ok()
+        }))
     }
 
     /// Calls the handler in the transaction.
@@ -159,6 +197,7 @@ impl Admitted {
         let reason = joined.watch.reason().or_else(|| slip().map(Into::into));
 
         let mut headers = vec![(JOINED_HEADER, xid.to_string())];
+        headers.extend(joined.call_id.map(|id| (CALL_HEADER, id)));
         if reason.is_some() {
             headers.push((ROLLBACK_ONLY_HEADER, "1".to_owned()));
         }
@@ -192,6 +231,11 @@ impl Joined {
         let summary = self.part.close();
         self.enclosing
             .inspect(|outer| outer.note_written(summary.written));
+        // Only the level keeps a request from writing after its response.
+        let has_no_effect = safety::is_on() && summary.is_clean() && self.watch.reason().is_none();
+        if let Some(attempt) = self.attempt.as_ref().filter(|_| has_no_effect) {
+            once::release(attempt.clone());
+        }
         summary
     }
 

@@ -5,7 +5,7 @@ use std::fmt::Display;
 use http::{HeaderMap, Method, StatusCode};
 
 use super::{
-    JOINED_HEADER, ROLLBACK_ONLY_HEADER, WRITTEN_HEADER,
+    CALL_HEADER, JOINED_HEADER, ROLLBACK_ONLY_HEADER, WRITTEN_HEADER,
     headers::{self, has_value},
     refusal::needs_transaction,
 };
@@ -32,6 +32,9 @@ pub(super) enum OnError {
 pub(super) fn add_headers(method: &Method, headers: &mut HeaderMap) -> Option<TransactionContext> {
     if let Some(context) = joinable() {
         headers::write_context(headers, context);
+        if needs_transaction(method, headers) {
+            headers::write_call(headers);
+        }
         return Some(context);
     }
     if in_scope().is_none() && safety::is_on() {
@@ -49,6 +52,7 @@ pub(super) struct Call {
     /// The request's method and path.
     name: String,
     may_write: bool,
+    id: Option<String>,
     work: Work,
 }
 
@@ -79,6 +83,7 @@ impl Call {
             context,
             name,
             may_write,
+            id: headers::read_call(headers).unwrap_or_default(),
             work: work.must_end(Slip::FailedCall),
         }))
     }
@@ -128,7 +133,9 @@ impl Call {
             _ => Written::Maybe,
         });
         let Some((status, on_error)) = error else {
-            if self.may_write && !has_value(marks, JOINED_HEADER, &context.xid().to_string()) {
+            let is_confirmed = has_value(marks, JOINED_HEADER, &context.xid().to_string())
+                && (self.id.as_ref()).is_none_or(|id| has_value(marks, CALL_HEADER, id));
+            if self.may_write && !is_confirmed {
                 let what = format!("the call {name} succeeded without confirming the transaction");
                 context.note_slip(Slip::UnconfirmedCall, what);
             }

@@ -6,7 +6,10 @@ use accede_proto::{ParseXidError, XID_HEADER, XID_HEADER_SEATA, Xid};
 use http::{HeaderMap, HeaderName, HeaderValue};
 use tonic::{Code, Status};
 
-use crate::context::{TransactionContext, part::Written};
+use crate::{
+    context::{TransactionContext, part::Written},
+    safety,
+};
 
 /// The header that carries the time left before the transaction's deadline, in milliseconds.
 pub const DEADLINE_HEADER: &str = "x-accede-deadline-ms";
@@ -16,6 +19,9 @@ pub const ROLLBACK_ONLY_HEADER: &str = "x-accede-rollback-only";
 
 /// In a response: the XID that the request has joined, by which a caller knows that it arrived.
 pub const JOINED_HEADER: &str = "x-accede-joined";
+
+/// Identifies a call that may write, so that it runs only once. The response repeats it.
+pub const CALL_HEADER: &str = "x-accede-call";
 
 /// In a response: 1 if the request has written, and 0 if it certainly has not.
 pub const WRITTEN_HEADER: &str = "x-accede-written";
@@ -28,6 +34,8 @@ pub const CONTEXT_HEADER: &str = "x-accede-context";
 
 const XID: HeaderName = HeaderName::from_static(XID_HEADER);
 const XID_SEATA: HeaderName = HeaderName::from_static(XID_HEADER_SEATA);
+const CALL: HeaderName = HeaderName::from_static(CALL_HEADER);
+const MAX_CALL_BYTES: usize = 64;
 const DEADLINE: HeaderName = HeaderName::from_static(DEADLINE_HEADER);
 
 /// A request has invalid transaction headers. The sender must fix them; a retry does not help.
@@ -69,17 +77,42 @@ pub enum InvalidHeader {
         /// The value, truncated to 40 characters.
         value: String,
     },
+    /// The id of the call is malformed.
+    #[error("header {CALL_HEADER} must have 1 to {MAX_CALL_BYTES} visible ASCII characters")]
+    Call,
 }
 
 /// Writes the headers for `context`, replacing any conflicting values. Does nothing without a
 /// context or inside a saga step, which cannot be joined.
 ///
-/// Use this for clients that cannot use a layer from this module.
+/// Use this for clients that cannot use a layer from this module. Call it for each request, because at
+/// [safety level](crate::safety) 1, a second request with the same headers counts as a repeat.
 pub fn write(headers: &mut HeaderMap, context: Option<TransactionContext>) {
     if let Some(context) = context.filter(|context| !context.is_step() && context.is_inside()) {
         // Nothing reports the response to this call.
         context.note_written(Written::Maybe);
         write_context(headers, context);
+        write_call(headers);
+    }
+}
+
+/// Gives a call its id, at the safety level.
+pub(super) fn write_call(headers: &mut HeaderMap) {
+    if safety::is_on() {
+        let id = HeaderValue::try_from(format!("{:016x}", rand::random::<u64>()));
+        headers.insert(CALL, id.expect("hex digits are legal in a header"));
+    }
+}
+
+pub(super) fn read_call(headers: &HeaderMap) -> Result<Option<String>, InvalidHeader> {
+    let Some(value) = headers.get(CALL) else {
+        return Ok(None);
+    };
+    let id = value.to_str().unwrap_or_default().trim();
+    let is_visible = id.bytes().all(|byte| byte.is_ascii_graphic());
+    match is_visible && (1..=MAX_CALL_BYTES).contains(&id.len()) {
+        true => Ok(Some(id.to_owned())),
+        false => Err(InvalidHeader::Call),
     }
 }
 
@@ -87,6 +120,8 @@ pub(super) fn write_context(headers: &mut HeaderMap, context: TransactionContext
     let xid = HeaderValue::try_from(context.xid().to_string())
         .expect("an XID is shown as hex digits, all legal in a header");
     headers.insert(XID, xid);
+    // A service that forwards its own request's headers makes a new call.
+    headers.remove(CALL);
     if headers
         .get_all(XID_SEATA)
         .iter()
@@ -107,7 +142,7 @@ pub(super) fn write_context(headers: &mut HeaderMap, context: TransactionContext
 
 /// Removes the transaction headers from an external request.
 pub fn remove(headers: &mut HeaderMap) {
-    for name in [XID, XID_SEATA, DEADLINE] {
+    for name in [XID, XID_SEATA, DEADLINE, CALL] {
         headers.remove(name);
     }
 }

@@ -13,7 +13,7 @@ use tower_layer::Layer;
 use tower_service::Service;
 
 use super::{
-    Admitted, Ending, IncomingBody, WithoutXid, headers,
+    Admitted, Ending, IncomingBody, Permission, WithoutXid, headers,
     refusal::{Refusal, is_grpc},
 };
 use crate::context::Scoped;
@@ -26,6 +26,10 @@ use crate::context::Scoped;
 ///
 /// If a call made by the handler has [doomed](crate::context::doom) the transaction, a successful
 /// response is replaced with an error: gRPC `ABORTED` or HTTP 424.
+///
+/// A call from a service at the safety level runs only once. For that, the layer asks the coordinator
+/// before it polls the handler, through any client or agent of the process, or else at
+/// `ACCEDE_COORDINATOR`.
 ///
 /// At [safety level](crate::safety) 1, a request that has written and then fails rolls its
 /// transaction back. A request without a transaction runs as behind [`LocalIncomingXidLayer`], except
@@ -141,6 +145,7 @@ where
         let line = (request.method(), request.uri().path());
         let state = match Admitted::read(line, request.headers(), self.without_xid) {
             Ok(admitted) => State::Run {
+                permission: admitted.permission().map(SyncPermission::new),
                 future: admitted.call(|| self.inner.call(request)),
                 admitted,
             },
@@ -149,6 +154,9 @@ where
         IncomingFuture { state, grpc }
     }
 }
+
+/// The lock is never taken. It keeps [`IncomingFuture`] `Sync`.
+type SyncPermission = parking_lot::Mutex<Permission>;
 
 pin_project! {
     /// The future of [`IncomingXid`].
@@ -163,6 +171,7 @@ pin_project! {
     #[project = StateProject]
     enum State<F> {
         Run {
+            permission: Option<SyncPermission>,
             #[pin]
             future: Scoped<F>,
             admitted: Admitted,
@@ -180,15 +189,30 @@ where
     fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
         let this = self.project();
         let grpc = *this.grpc;
-        let (response, admitted) = match this.state.project() {
-            StateProject::Run { future, admitted } => (ready!(future.poll(cx))?, admitted),
+        let (permission, future, admitted) = match this.state.project() {
+            StateProject::Run {
+                permission,
+                future,
+                admitted,
+            } => (permission, future, admitted),
             StateProject::Refuse { refusal } => return Poll::Ready(Ok(refusal.to_response(grpc))),
+        };
+        let may_run = match permission {
+            Some(asking) => ready!(asking.get_mut().as_mut().poll(cx)),
+            None => true,
+        };
+        *permission = None;
+        let response = match may_run {
+            true => {
+                ready!(future.poll(cx))?.map(|body| IncomingBody::handler(body, admitted.context))
+            }
+            false => Response::default(),
         };
         let code = headers::grpc_code(response.headers()).filter(|_| grpc);
         let verdict = admitted.conclude(Ending::of_response(response.status(), code));
         let mut response = match &verdict.refusal {
             Some(refusal) => refusal.to_response(grpc),
-            None => response.map(|body| IncomingBody::handler(body, admitted.context)),
+            None => response,
         };
         if verdict.is_final && code.is_some() {
             let (headers, aborted) = (response.headers_mut(), i32::from(Code::Aborted));

@@ -10,6 +10,7 @@
 //! | `x-accede-xid` | the XID, as 16 hex digits |
 //! | `tx_xid` | Seata's name for the same header; read but never written |
 //! | `x-accede-deadline-ms` | milliseconds until the coordinator rolls back, counted from when the request was sent |
+//! | `x-accede-call` | at [safety level](crate::safety) 1, a random id by which a repeated call is noticed |
 //!
 //! A request without these headers is not in a transaction. A request with invalid headers is
 //! refused (gRPC `INVALID_ARGUMENT`, HTTP 400), because running it outside its transaction would
@@ -32,6 +33,7 @@ mod call;
 mod headers;
 mod incoming;
 mod lost;
+mod once;
 mod outgoing;
 mod refusal;
 #[cfg(feature = "reqwest")]
@@ -42,8 +44,8 @@ mod strict_outgoing;
 pub use accede_proto::{XID_HEADER, XID_HEADER_SEATA};
 pub use body::IncomingBody;
 pub use headers::{
-    CONTEXT_HEADER, DEADLINE_HEADER, InvalidHeader, JOINED_HEADER, ROLLBACK_ONLY_HEADER,
-    WRITTEN_HEADER, read, remove, write,
+    CALL_HEADER, CONTEXT_HEADER, DEADLINE_HEADER, InvalidHeader, JOINED_HEADER,
+    ROLLBACK_ONLY_HEADER, WRITTEN_HEADER, read, remove, write,
 };
 pub use incoming::{
     IncomingFuture, IncomingXid, IncomingXidLayer, LocalIncomingXidLayer, StrictIncomingXidLayer,
@@ -56,6 +58,6 @@ pub use strict_grpc::StrictGrpcXid;
 pub use strict_outgoing::{StrictOutgoingFuture, StrictOutgoingXid, StrictOutgoingXidLayer};
 #[doc(hidden)]
 pub use {
-    admitted::{Admitted, Ending, Verdict, WithoutXid},
+    admitted::{Admitted, Ending, Permission, Verdict, WithoutXid},
     refusal::{Refusal, is_grpc},
 };

@@ -25,6 +25,7 @@ use super::{
     frames::Headers,
     limits,
     shared::{Next, Shared, Taken},
+    unary::{Connection, Lent},
 };
 use crate::clock;
 
@@ -38,6 +39,7 @@ pub(super) struct Runner<F: Frames> {
     credentials: Credentials,
     /// The headers of the most recent connection.
     headers: Arc<Headers>,
+    lent: Arc<Lent>,
     cluster: Option<ClusterId>,
     generation: u64,
     /// When the current connection received its opening response. `None` while disconnected.
@@ -69,6 +71,7 @@ impl<F: Frames> Runner<F> {
             members,
             credentials,
             headers: Arc::default(),
+            lent: Lent::register(),
             cluster,
             generation: 0,
             opened_at: None,
@@ -99,6 +102,7 @@ impl<F: Frames> Runner<F> {
     async fn keep_connected(&mut self) {
         loop {
             let problem = self.connection().await;
+            self.lent.set(None);
             let lived = self.opened_at.take().map(|opened_at| {
                 self.shared.connection_lost(&problem.to_string());
                 self.role.disconnected();
@@ -243,8 +247,10 @@ impl<F: Frames> Runner<F> {
         };
         let limits = self.shared.limits;
         let dialer = Dialer::new(address, &self.credentials).map_err(unreachable)?;
+        let mut of_request = self.role.headers();
+        of_request.extend(dialer.authorization.clone().map(|it| ("authorization", it)));
         self.headers = Arc::new(Headers {
-            authorization: dialer.authorization.clone(),
+            of_request,
             ..Headers::default()
         });
         let channel = timeout(
@@ -264,7 +270,7 @@ impl<F: Frames> Runner<F> {
             let opening = F::request(tag, self.role.opening(self.cluster));
             let requests = requests(&self.shared, self.generation, writable, opening);
             let outbound = Outbound::new(requests, Arc::clone(&self.headers));
-            first_event::<F>(channel, outbound).await
+            first_event::<F>(channel.clone(), outbound).await
         };
         let (first, events) = timeout(limits.opening, opened)
             .await
@@ -284,6 +290,11 @@ impl<F: Frames> Runner<F> {
         // Start sending queued frames only now, so that the frames that the session's owner resends
         // go first.
         self.shared.go_live(self.generation, writable, again);
+        let connection = Connection {
+            channel,
+            authorization: dialer.authorization,
+        };
+        self.lent.set(Some((cluster, connection)));
         self.start(address, cluster);
         Ok(events)
     }

@@ -172,10 +172,10 @@ pub struct Outbound<R> {
     headers: Arc<Headers>,
 }
 
-/// The gRPC metadata of one stream: the request's `authorization` header and the response headers.
+/// The gRPC metadata of one stream: the request's headers and those of the response.
 #[derive(Default)]
 pub(super) struct Headers {
-    pub(super) authorization: Option<AsciiMetadataValue>,
+    pub(super) of_request: Vec<(&'static str, AsciiMetadataValue)>,
     pub(super) response_metadata: OnceLock<MetadataMap>,
 }
 
@@ -202,8 +202,8 @@ impl<R> Outbound<R> {
     {
         let headers = Arc::clone(&self.headers);
         let mut request = Request::new(self);
-        if let Some(value) = headers.authorization.clone() {
-            request.metadata_mut().insert("authorization", value);
+        for (name, value) in headers.of_request.clone() {
+            request.metadata_mut().insert(name, value);
         }
         let (response_metadata, events, _) = call(request).await?.into_parts();
         headers.response_metadata.get_or_init(|| response_metadata);

@@ -26,6 +26,7 @@ mod limits;
 mod role;
 mod shared;
 mod status;
+pub(crate) mod unary;
 
 pub use address::{normalize_address, normalize_addresses};
 pub use credentials::Credentials;

@@ -20,6 +20,12 @@ pub trait Role<F: Frames>: Send + Sync + 'static {
         Box::pin(async {})
     }
 
+    /// The headers of the request that opens a session.
+    #[doc(hidden)]
+    fn headers(&self) -> Vec<(&'static str, AsciiMetadataValue)> {
+        Vec::new()
+    }
+
     /// Builds the opening frame for a new connection. `cluster` is the cluster that the session is
     /// pinned to, if known. This is called just before the frame is sent, so a TTL in the response
     /// counts from this call.

@@ -36,6 +36,7 @@ impl<DB: Dialect> Drop for AtSavepoint<'_, DB> {
             self.transaction.writes = Writes::default();
         } else if !self.ended {
             self.transaction.savepoints.drop_from(self.depth);
+            self.transaction.writes.note_dropped_savepoint();
         }
     }
 }
@@ -155,11 +156,7 @@ impl<DB: Dialect> AtConnection<DB> {
                 DB::after_savepoint(self, &command).await?;
                 self.state = State::Open;
                 self.retryable = false;
-                match command {
-                    SavepointCommand::Set(_) => self.writes.note_savepoint(),
-                    SavepointCommand::RollBackTo(_) => self.writes.note_rollback_to_savepoint(),
-                    SavepointCommand::Release(_) => {}
-                }
+                self.writes.note_savepoint(&command);
                 Ok(done)
             }
             // There is no savepoint with that name.

@@ -232,7 +232,8 @@ macro_rules! start {
     ($executor:expr, $writes:expr, $statement:expr) => {{
         let statement = $statement?;
         let running = $writes.statement(writes::may_write(statement.sql.as_str()))?;
-        running.follow::<DB>($executor.start(statement).await)
+        let is_insert = writes::is_insert(statement.sql.as_str());
+        running.follow::<DB>(is_insert, $executor.start(statement).await)
     }};
 }
 

@@ -8,7 +8,8 @@
 //! | The commit fails after a write | a slip |
 //! | The first write meets a duplicate key, as in "get or create" | nothing |
 //! | A conflict | a slip unless it is retried |
-//! | The branch is rolled back, and nothing has failed | nothing |
+//! | The branch is rolled back with changes, and nothing has failed | a slip, only at the safety level |
+//! | The same after a write that found no row, as in optimistic locking | at the level, a slip unless it is retried |
 
 use std::sync::Arc;
 
@@ -18,18 +19,21 @@ use accede_link::{
         attempt::{self, Conflict},
         part::{Work, Written},
     },
-    safety::Slip,
+    safety::{self, Slip},
 };
-use accede_proto::Xid;
+use accede_proto::{
+    Xid,
+    uncommitted::{Rollback, Uncommitted},
+};
 use futures_util::{StreamExt as _, stream};
 use parking_lot::Mutex;
-use sqlx::Database;
 
 use super::retry::{holder_in, stays_stale};
 use crate::{
+    at::savepoint::SavepointCommand,
     context::Kind,
     error::{Error, is_retryable},
-    store::dialect::Steps,
+    store::dialect::{Driver, Steps},
 };
 
 /// The writes of one local transaction. It ends when the last clone is dropped.
@@ -49,6 +53,11 @@ struct State {
     /// The application has run a statement in it. The pool's own local transactions have none.
     has_statement: bool,
     has_written: bool,
+    uncommitted: Uncommitted,
+    /// The savepoints that were dropped, and that only the next statement would roll back.
+    dropped_savepoints: u32,
+    /// Its owner commits it unless the request fails, so a rollback hides nothing.
+    may_discard: bool,
     failed_write: Option<String>,
     failed_read: Option<String>,
 }
@@ -56,11 +65,32 @@ struct State {
 impl Drop for State {
     fn drop(&mut self) {
         self.failed_write = self.failed_write.take().or(self.failed_read.take());
-        self.report_failed_write();
+        match self.failed_write {
+            Some(_) => self.report_failed_write(),
+            None => self.report_rollback(),
+        }
     }
 }
 
 impl State {
+    fn report_rollback(&mut self) {
+        let is_checked = safety::is_on() && !self.is_single && !self.may_discard;
+        let Some(context) = self.context.filter(|_| is_checked) else {
+            return;
+        };
+        for _ in 0..self.dropped_savepoints {
+            self.uncommitted.note_rollback_to_savepoint();
+        }
+        match self.uncommitted.rollback() {
+            Rollback::Harmless => {}
+            Rollback::MayBeRetried => context.note_discard(),
+            Rollback::Discards => {
+                let what = "a local transaction that had written was rolled back or dropped";
+                context.note_slip(Slip::DiscardedWrite, what.to_owned());
+            }
+        }
+    }
+
     fn report_failed_write(&mut self) {
         if let (Some(context), Some(failure)) = (self.context, self.failed_write.take()) {
             context.note_slip(Slip::FailedWrite, failure);
@@ -83,6 +113,7 @@ impl State {
         if self.note_conflict(error) {
             // What follows in this local transaction fails only because of the conflict.
             (self.has_written, self.work) = (false, None);
+            self.uncommitted.note_conflict();
         } else if matches!(Error::from_sqlx(error), Some(Error::Broken { .. })) && !had_written {
             // The failure that broke it has had its own report.
         } else if is_write && (had_written || !is_duplicate) {
@@ -147,6 +178,9 @@ impl Writes {
             work: None,
             has_statement: false,
             has_written: false,
+            uncommitted: Uncommitted::default(),
+            dropped_savepoints: 0,
+            may_discard: false,
             failed_write: None,
             failed_read: None,
         }))))
@@ -200,13 +234,35 @@ impl Writes {
         }
     }
 
-    /// A rollback to this savepoint will not excuse a write that has already failed.
-    pub(in crate::store) fn note_savepoint(&self) {
-        self.update(State::report_failed_write);
+    pub(in crate::store) fn note_savepoint(&self, command: &SavepointCommand) {
+        self.update(|state| match command {
+            SavepointCommand::Set(_) => {
+                // A rollback to this savepoint will not excuse a write that has already failed.
+                state.report_failed_write();
+                state.uncommitted.note_savepoint();
+            }
+            SavepointCommand::Release(_) => state.uncommitted.note_release(),
+            SavepointCommand::RollBackTo(_) => {
+                (state.failed_write, state.failed_read) = (None, None);
+                // One rollback ends all that were dropped.
+                for _ in 0..std::mem::take(&mut state.dropped_savepoints).max(1) {
+                    state.uncommitted.note_rollback_to_savepoint();
+                }
+            }
+        });
     }
 
-    pub(in crate::store) fn note_rollback_to_savepoint(&self) {
-        self.update(|state| (state.failed_write, state.failed_read) = (None, None));
+    pub(in crate::store) fn note_dropped_savepoint(&self) {
+        self.update(|state| state.dropped_savepoints += 1);
+    }
+
+    pub(in crate::store) fn allow_discard(&self) {
+        self.update(|state| state.may_discard = true);
+    }
+
+    /// Notes a write that has succeeded.
+    pub(in crate::store) fn note_write(&self, has_changed_rows: bool) {
+        self.update(|state| state.uncommitted.note_write(has_changed_rows));
     }
 
     /// Notes that the branch has committed something that the coordinator must decide.
@@ -220,7 +276,11 @@ impl Writes {
 
     /// Precedes the commit. Pass the result to [`Running::end_commit`].
     pub(in crate::store) fn commit(&self) -> Running {
-        let may_write = self.update(|state| state.work.is_some() || state.has_written);
+        let may_write = self.update(|state| {
+            // A commit that fails has a report of its own.
+            state.uncommitted = Uncommitted::default();
+            state.work.is_some() || state.has_written
+        });
         Running {
             writes: self.clone(),
             may_write,
@@ -241,13 +301,21 @@ pub(in crate::store) struct Running {
 
 impl Running {
     /// Follows a statement's output.
-    pub(in crate::store) fn follow<'c, DB: Database>(
+    pub(in crate::store) fn follow<'c, DB: Driver>(
         mut self,
+        is_insert: bool,
         started: Result<Steps<'c, DB>, sqlx::Error>,
     ) -> Result<Steps<'c, DB>, sqlx::Error> {
         let mut steps = started.inspect_err(|error| self.end(Some(error)))?;
         let steps = stream::poll_fn(move |context| {
             let step = std::task::ready!(steps.poll_next_unpin(context));
+            if let (Some(Ok(first)), true) = (&step, self.may_write && !self.has_answer) {
+                let rows = first.as_ref().left().map_or(1, DB::rows_changed);
+                // INSERT … ON CONFLICT DO NOTHING is no sign of a retry.
+                if rows > 0 || !is_insert {
+                    self.writes.note_write(rows > 0);
+                }
+            }
             self.end(step.as_ref().and_then(|step| step.as_ref().err()));
             step.into()
         });
@@ -327,6 +395,11 @@ pub(in crate::store) fn may_write(sql: &str) -> bool {
         let locks = is_one_of(std::mem::replace(&mut previous, word), &["FOR", "KEY"]);
         !locks && is_one_of(word, &WRITES[..4])
     })
+}
+
+pub(in crate::store) fn is_insert(sql: &str) -> bool {
+    let first = words(without_leading_comments(sql)).next();
+    first.is_some_and(|word| word.eq_ignore_ascii_case("INSERT"))
 }
 
 fn words(sql: &str) -> impl Iterator<Item = &str> {

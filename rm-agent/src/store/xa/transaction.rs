@@ -235,12 +235,10 @@ impl<DB: Concurrent> XaConnection<DB> {
         let statement = self.normalize(statement).await?;
         let sql = statement.sql.as_str();
         let seen = DB::inspect(self, sql).await?;
-        let returns = matches!(
-            DB::read_savepoint(sql),
-            Some(SavepointCommand::RollBackTo(_))
-        );
-        if returns {
-            self.writes.note_rollback_to_savepoint();
+        let savepoint = DB::read_savepoint(sql);
+        let returns = matches!(savepoint, Some(SavepointCommand::RollBackTo(_)));
+        if let Some(command) = &savepoint {
+            self.writes.note_savepoint(command);
         } else if seen.writes != Writes::No {
             self.writes.begin_work()?;
         }
@@ -306,7 +304,7 @@ impl<DB: Concurrent> XaConnection<DB> {
             let step: Option<Result<Step<DB>, sqlx::Error>> = steps.next().await;
             match &step {
                 Some(Ok(done)) => {
-                    let rows = done.as_ref().left().map_or(1, DB::rows_affected);
+                    let rows = done.as_ref().left().map_or(1, DB::rows_changed);
                     *has_written |= seen.writes == Writes::IfRows && rows > 0;
                     if ended + 1 >= seen.statements {
                         *state = State::Open;

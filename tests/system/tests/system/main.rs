@@ -25,6 +25,7 @@ mod power_loss;
 mod pressure;
 mod propagation;
 mod released;
+mod repeated_calls;
 mod resets;
 mod retention;
 mod saga;

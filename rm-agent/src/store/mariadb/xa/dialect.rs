@@ -2,7 +2,7 @@
 
 use accede_proto::Xid;
 use futures_util::future::BoxFuture;
-use sqlx::{MySql, mysql::MySqlQueryResult};
+use sqlx::MySql;
 
 use super::{
     Local, XaFacts, begin, commit_unwritten, prepare,
@@ -61,10 +61,6 @@ impl Concurrent for MySql {
             branch,
         }
         .fetch_many(statement)
-    }
-
-    fn rows_affected(done: &MySqlQueryResult) -> u64 {
-        done.rows_affected()
     }
 
     /// MariaDB cannot report whether a transaction wrote, so the agent relies on its own

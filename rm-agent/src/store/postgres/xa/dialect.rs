@@ -2,7 +2,7 @@
 
 use accede_proto::Xid;
 use futures_util::future::BoxFuture;
-use sqlx::{AssertSqlSafe, Postgres, Row as _, postgres::PgQueryResult};
+use sqlx::{AssertSqlSafe, Postgres, Row as _};
 
 use super::{Local, XaFacts, has_written, prepare, statement::DIALECT};
 use crate::{
@@ -48,10 +48,6 @@ impl Concurrent for Postgres {
         sql: &'c str,
     ) -> BoxFuture<'c, Result<Text, Error>> {
         Box::pin(std::future::ready(inspect(connection, sql)))
-    }
-
-    fn rows_affected(done: &PgQueryResult) -> u64 {
-        done.rows_affected()
     }
 
     fn has_written(pooled: &mut PooledConnection) -> BoxFuture<'_, Result<bool, sqlx::Error>> {

@@ -39,6 +39,7 @@ impl<DB: OwnTables> Publish for AtConnection<DB> {
         running.end(written.as_ref().err());
         written?;
         self.has_published = true;
+        self.next_writes().note_write(true);
         Ok(message.id)
     }
 }

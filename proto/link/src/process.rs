@@ -1,0 +1,88 @@
+//! Describes this process to the coordinator, which lists it in `accede status`.
+
+use std::sync::{
+    LazyLock, OnceLock,
+    atomic::{AtomicU64, Ordering::Relaxed},
+};
+
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+use tokio::time::Instant;
+use tonic::metadata::AsciiMetadataValue;
+
+use crate::{clock, safety};
+
+/// The kind, the name and the mode of the `accede` command whose agents run in this process.
+static COMMAND: OnceLock<(&str, String, &str)> = OnceLock::new();
+
+static UNMARKED_WRITES: AtomicU64 = AtomicU64::new(0);
+
+static FIRST_DESCRIBED: LazyLock<Instant> = LazyLock::new(clock::now);
+
+static HOST: LazyLock<String> = LazyLock::new(|| {
+    let host = std::env::var("HOSTNAME").ok();
+    let host = host.or_else(|| gethostname::gethostname().into_string().ok());
+    host.unwrap_or_default().trim().to_owned()
+});
+
+/// The name of this machine or container, which may be empty.
+#[must_use]
+pub fn host() -> &'static str {
+    &HOST
+}
+
+/// Has this process's agents listed as a proxy or a relay.
+pub fn set_command(kind: &'static str, name: &str, mode: &'static str) {
+    COMMAND.get_or_init(|| (kind, name.to_owned(), mode));
+}
+
+/// Counts a write that has neither an XID nor the mark `local`.
+pub fn count_unmarked_write() {
+    UNMARKED_WRITES.fetch_add(1, Relaxed);
+}
+
+/// The number of such writes so far.
+#[must_use]
+pub fn unmarked_writes() -> u64 {
+    UNMARKED_WRITES.load(Relaxed)
+}
+
+/// The value of [the header](accede_proto::header::PROCESS) for a service.
+#[must_use]
+pub fn describe_service(name: &str) -> AsciiMetadataValue {
+    describe("service", name, &[])
+}
+
+/// The same for an agent, and in a report about a database, whether that has a synchronous replica.
+#[must_use]
+pub fn describe_agent(name: &str, is_synchronous: Option<bool>) -> AsciiMetadataValue {
+    let command = COMMAND.get().map(|it| (it.0, it.1.as_str(), it.2));
+    let (kind, name, mode) = command.unwrap_or(("agent", name, ""));
+    let is_synchronous = is_synchronous.map(|it| it.to_string()).unwrap_or_default();
+    let more = [
+        ("mode", mode),
+        ("unmarked_writes", &unmarked_writes().to_string()),
+        ("synchronous", &is_synchronous),
+    ];
+    describe(kind, name, &more)
+}
+
+fn describe(kind: &str, name: &str, more: &[(&str, &str)]) -> AsciiMetadataValue {
+    let started = *FIRST_DESCRIBED;
+    let fields = [
+        ("kind", kind),
+        ("name", name),
+        ("library", "rust"),
+        ("version", env!("CARGO_PKG_VERSION")),
+        ("safety", if safety::is_on() { "1" } else { "0" }),
+        ("host", host()),
+        ("pid", &std::process::id().to_string()),
+        (
+            "uptime_ms",
+            &(clock::now() - started).as_millis().to_string(),
+        ),
+    ];
+    let pairs = (fields.iter().chain(more))
+        .map(|(name, value)| format!("{name}={}", utf8_percent_encode(value, NON_ALPHANUMERIC)));
+    let form = Vec::from_iter(pairs).join("&");
+    form.parse().expect("the encoding leaves only ASCII")
+}
