@@ -5,7 +5,8 @@
 #   docker compose exec coordinator /accede tx list
 #   docker compose down --volumes
 #
-# Services connect to postgres://app:app@127.0.0.1:6543/app. The console is at http://127.0.0.1:7700/console.
+# Services connect to postgres://app:app@127.0.0.1:6543/app, and run with ACCEDE_SAFETY=1. For migrations and
+# psql, add ?options=-c%20accede.xid%3Dlocal. The console is at http://127.0.0.1:7700/console.
 # For actions and messages, give the coordinator the settings saga_callbacks and callback_credentials.
 name: accede
 
@@ -49,9 +50,9 @@ services:
   proxy:
     build: .
     # Held sessions need no further step after a migration. AT would need `schema capture`.
-    command: [proxy, --mode, held, --reads, wait, --listen, "0.0.0.0:6543", --insecure, --http-listen, "127.0.0.1:6580"]
+    command: [proxy, --mode, held, --listen, "0.0.0.0:6543", --insecure, --http-listen, "127.0.0.1:6580"]
     environment:
-      ACCEDE_CHECKS: all
+      ACCEDE_SAFETY: "1"
       ACCEDE_COORDINATOR: http://coordinator:7700
       PROXY_DATABASE_URL: *database
     ports:

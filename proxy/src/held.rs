@@ -78,6 +78,7 @@ impl Holder {
             reads_wait: held.reads_wait,
             lock_wait: held.lock_wait,
             has_all_checks: loss::has_all_checks(),
+            has_level: accede_proto::checks::has_level(),
             copied_settings: held.copied_settings.clone(),
             has_written: HAS_WRITTEN,
             is_mark: IS_MARK,

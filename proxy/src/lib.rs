@@ -31,6 +31,7 @@ mod statements;
 mod stream;
 mod text_cache;
 mod tls;
+mod unmarked;
 mod upstream;
 
 use std::{

@@ -152,3 +152,6 @@ pub(crate) const MAX_RESPONSE_PACKETS: usize = 200_000;
 /// How long the agent must have been silent after a KILL before it counts as waiting for the
 /// coordinator. Otherwise the server has reported the interruption itself.
 pub(crate) const CANCEL_AFTER: Duration = Duration::from_millis(50);
+
+/// The clients whose unmarked writes are logged.
+pub(crate) const NAMED_WRITERS: usize = 100;

@@ -25,10 +25,16 @@ pub(crate) fn has_all_checks() -> bool {
 }
 
 /// Returns the loss if its global transaction must not commit. A suspected loss needs
-/// `ACCEDE_CHECKS=all`, with which no loss can be made up for.
+/// `ACCEDE_CHECKS=all`, with which no failure can be made up for. A deliberate one needs the level.
 pub(crate) fn judge(mut loss: Loss) -> Option<Loss> {
     static WARNING: Once = Once::new();
-    if has_all_checks() && (!loss.is_certain || loss.repeatable.take().is_some()) {
+    if loss.is_deliberate && !checks::has_level() {
+        return None;
+    }
+    let is_checked = has_all_checks()
+        && !loss.is_deliberate
+        && (!loss.is_certain || loss.repeatable.take().is_some());
+    if is_checked && !checks::has_level() {
         loss.why += "; ACCEDE_CHECKS=warn lets the application make up for that";
     }
     let Loss { xid, why, .. } = &loss;
@@ -44,7 +50,7 @@ pub(crate) fn judge(mut loss: Loss) -> Option<Loss> {
             %xid,
             why,
             "if the application catches this error, its global transaction commits without these \
-             writes; start the proxy with ACCEDE_CHECKS=all to roll it back instead. This is logged \
+             writes; start the proxy with ACCEDE_SAFETY=1 or ACCEDE_CHECKS=all to roll it back instead. This is logged \
              only once"
         );
     });

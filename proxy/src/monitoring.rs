@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 
 use accede_connect::certificate::{EXPIRY_METRIC, RELOAD_FAILED_METRIC};
-use accede_rm_agent::RmAgent;
+use accede_rm_agent::{RmAgent, process};
 use axum::{Router, extract::State, http::StatusCode, routing::get};
 use metrics::{Counter, Gauge, counter, describe_counter, describe_gauge, gauge};
 use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusRecorder};
@@ -15,6 +15,7 @@ use crate::{Address, Backend, Error, HeldConfig, limits::READY_TIMEOUT};
 const SESSIONS: &str = "accede_proxy_held_sessions";
 const WAITING: &str = "accede_proxy_held_waiting";
 const HELD: &str = "accede_proxy_held_total";
+const UNMARKED: &str = "accede_proxy_unmarked_writes_total";
 const RELAYED: &str = "accede_proxy_relayed_total";
 
 /// How a local commit under an XID has ended.
@@ -46,6 +47,7 @@ impl Metrics {
             );
             describe_counter!(COMMITS, "Local commits under an XID, by result.");
             describe_counter!("accede_proxy_orders_total", "Phase-two orders, by result.");
+            describe_counter!(UNMARKED, "Writes with neither an XID nor the mark local.");
             if let Some(held) = held {
                 describe_held(held);
             }
@@ -162,6 +164,7 @@ async fn render(State((backend, agent)): State<(Backend, RmAgent)>) -> String {
     metrics::with_local_recorder(recorder, || {
         gauge!("accede_proxy_ready").set(u8::from(is_ready));
         gauge!("accede_proxy_open_branches").set(as_gauge(status.open_branches));
+        counter!(UNMARKED).absolute(process::unmarked_writes());
         if let Some(certificate) = &backend.clients().certificate {
             describe_gauge!(EXPIRY_METRIC, "When the certificate expires.");
             describe_gauge!(

@@ -18,7 +18,7 @@ use accede_rm_agent::{
 use tokio::time::timeout;
 
 use self::pipes::Pipes;
-use crate::{Shared, limits::CLOSE_TIMEOUT, loss, sqlstate, stream::Stream};
+use crate::{Shared, limits::CLOSE_TIMEOUT, loss, sqlstate, stream::Stream, unmarked::Writer};
 
 /// Classifies one connection's SQL, and provides the statements that join it to a global
 /// transaction.
@@ -26,15 +26,7 @@ struct Sql<'a> {
     shared: &'a Shared,
     /// Whether the client is connected to the database that the proxy's agent serves.
     is_own_database: bool,
-}
-
-impl Sql<'_> {
-    /// Whether the database has the capture installed, and thus AT branches that may be undone.
-    fn is_captured(&self) -> bool {
-        self.is_own_database
-            && self.shared.mode == Mode::At
-            && self.shared.is_attached.load(Ordering::Relaxed)
-    }
+    writer: Writer,
 }
 
 fn for_agent(scope: Scope) -> proxied::Scope {
@@ -100,6 +92,18 @@ impl Rules for Sql<'_> {
         self.shared.requires_transaction && self.is_own_database
     }
 
+    fn is_captured(&self) -> bool {
+        self.is_own_database
+            && self.shared.mode == Mode::At
+            && self.shared.is_attached.load(Ordering::Relaxed)
+    }
+
+    fn note_unmarked_write(&self) {
+        if self.is_own_database {
+            self.writer.note_unmarked_write();
+        }
+    }
+
     fn note_read(&self, xid: Xid, snapshot: &str) {
         self.shared.branches().note_read(xid, snapshot);
     }
@@ -139,6 +143,7 @@ impl<'a> Relay<'a> {
         let sql = Sql {
             shared,
             is_own_database: database == shared.upstream.database().as_bytes(),
+            writer: Writer::of_startup(startup),
         };
         Self {
             shared,

@@ -153,13 +153,18 @@ pub(crate) fn for_client(error: &Error) -> ErrorResponse {
 const ROLLED_BACK: &str = "is already decided: it rolls back";
 const AFTER_FAILED_WRITE: &str = ". If an earlier write has failed, ACCEDE_CHECKS=all has caused the \
     rollback; catch that error around a savepoint, or set ACCEDE_CHECKS=warn";
+const AFTER_LOST_WRITE: &str = ". If an earlier write has failed or was rolled back, ACCEDE_SAFETY=1 \
+    has caused that; put such a write in a savepoint";
 
 /// Rewrites an agent's error message to name the proxy's flags instead of the Rust API.
 #[must_use]
 pub fn with_proxy_advice(message: String) -> String {
     let mut message = with_trigger_flag(&message).unwrap_or(message);
     if loss::has_all_checks() && message.contains(ROLLED_BACK) {
-        message += AFTER_FAILED_WRITE;
+        message += match accede_proto::checks::has_level() {
+            true => AFTER_LOST_WRITE,
+            false => AFTER_FAILED_WRITE,
+        };
     }
     let replace = |message: String, (api, flag): &(&str, &str)| message.replace(api, flag);
     ADVICE_REPLACEMENTS.iter().fold(message, replace)

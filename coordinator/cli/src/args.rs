@@ -109,7 +109,15 @@ Examples:
   ACCEDE_LISTEN=127.0.0.1:7800 accede check-config --json")]
     CheckConfig(Settings),
     /// Show the coordinator's current state: transactions, agents, databases and log.
-    Status,
+    #[command(after_help = "\
+Examples:
+  accede status
+  accede status --safety --json")]
+    Status {
+        /// List only who has ACCEDE_SAFETY=1, and exit with 1 if a process lacks it.
+        #[arg(long)]
+        safety: bool,
+    },
     /// Check a health endpoint, in a container that has neither a shell nor curl.
     Probe(probe::Args),
     /// Serve the web console locally, for a remote coordinator.

@@ -73,6 +73,9 @@ impl Interceptor for Headers {
                 request.metadata_mut().insert(name, value.clone());
             }
         }
+        // An operator's command is no process that `accede status` should list.
+        let command = AsciiMetadataValue::from_static("kind=command");
+        request.metadata_mut().insert(header::PROCESS, command);
         Ok(request)
     }
 }

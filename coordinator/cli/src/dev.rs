@@ -68,6 +68,7 @@ pub(crate) async fn run(given: &Dev, output: Output) -> Result<(), Failure> {
     let urls = urls.collect::<Result<Vec<_>, _>>()?;
     check_flags(given, &urls)?;
     accede_proxy::default_to_all_checks();
+    crate::proxy::describe_process("accede dev", given.mode, given.reads);
     let (mut settings, mut directory, home) = settings(given)?;
     let secret = secret(given, &mut settings)?;
     let (has_console, insecure) = (settings.server.has_console(), settings.server.insecure);

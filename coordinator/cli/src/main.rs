@@ -28,6 +28,7 @@ mod restore;
 mod schema;
 mod serve;
 mod service;
+mod status;
 mod stdio;
 mod subscription;
 mod tx;
@@ -95,6 +96,7 @@ fn main() -> ExitCode {
 }
 
 fn run(cli: Cli, output: Output) -> Result<(), Failure> {
+    accede_link::safety::raise_to(0).map_err(|unknown| Failure::usage(unknown.to_string()))?;
     let start = |threads| {
         tokio::runtime::Builder::new_multi_thread()
             .worker_threads(threads)
@@ -119,7 +121,13 @@ fn run(cli: Cli, output: Output) -> Result<(), Failure> {
             Verb::Console(given) => console::run(&given, cli.coordinator, output).await,
             Verb::Example(given) => example::run(&given, output),
             Verb::CheckConfig(settings) => check_config::run(&settings, output),
-            Verb::Status => tx::status(Coordinator::connect(&cli.coordinator).await?, output).await,
+            Verb::Status { safety } => {
+                let client = Coordinator::connect(&cli.coordinator).await?;
+                match safety {
+                    true => status::check_safety(client, output).await,
+                    false => status::run(client, output).await,
+                }
+            }
             Verb::Probe(given) => probe::run(&given, output).await,
             Verb::Tx(args) => {
                 tx::run(args, Coordinator::connect(&cli.coordinator).await?, output).await

@@ -1,5 +1,6 @@
 //! Implements `accede proxy`.
 
+use accede_link::{process, safety};
 use accede_proxy::{Config, Error, HeldConfig, Isolation, MySqlConfig, Proxy, with_proxy_advice};
 use accede_rm_agent::mariadb;
 
@@ -23,6 +24,13 @@ pub(crate) async fn run(
     check_scheme(&given.url)?;
     let (mysql, held) = (mysql_config(given)?, held_config(given)?);
     let (agent, name) = agent_builder(&given.agent, &given.url, "proxy", coordinator, output)?;
+    describe_process(name, given.mode, given.held.reads);
+    if !safety::is_on() {
+        tracing::warn!(
+            "this proxy runs without ACCEDE_SAFETY=1, so some mistakes can commit half of a \
+             transaction; see docs/operations/safety-level.md"
+        );
+    }
     let mut signals = Signals::new()?;
     // Each client connection needs two file descriptors.
     accede_server::raise_file_limit();
@@ -61,6 +69,27 @@ pub(crate) async fn run(
         &serde_json::json!({"stopped": name, "interrupted": interrupted}),
         &text,
     )
+}
+
+/// The safety level implies `--require-transaction`.
+pub(crate) fn requires_transaction(flag: bool) -> bool {
+    flag || safety::is_on()
+}
+
+/// The safety level makes `--reads wait` the default.
+pub(crate) fn reads_wait(flag: Option<HeldReads>) -> bool {
+    flag.map_or(safety::is_on(), |reads| reads == HeldReads::Wait)
+}
+
+/// Sets how `accede status` lists this process.
+pub(crate) fn describe_process(name: &str, mode: ProxyMode, reads: Option<HeldReads>) {
+    let mode = match mode {
+        ProxyMode::At => "at",
+        ProxyMode::Xa => "xa",
+        ProxyMode::Held if reads_wait(reads) => "held",
+        ProxyMode::Held => "held, --reads nowait",
+    };
+    process::set_command("proxy", name, mode);
 }
 
 pub(crate) fn check_scheme(url: &str) -> Result<(), Failure> {
@@ -103,7 +132,7 @@ fn mysql_config(given: &args::Proxy) -> Result<Option<MySqlConfig>, Failure> {
         return Err(only_for_postgres());
     }
     let mut mysql = MySqlConfig::default();
-    mysql.requires_transaction = given.require_transaction;
+    mysql.requires_transaction = requires_transaction(given.require_transaction);
     Ok(Some(mysql))
 }
 
@@ -134,7 +163,7 @@ fn config(given: &args::Proxy) -> Config {
         tls: given.tls_certificate.clone().zip(given.tls_key.clone()),
         insecure: given.insecure,
         max_connections: given.max_connections as usize,
-        requires_transaction: given.require_transaction,
+        requires_transaction: requires_transaction(given.require_transaction),
     }
 }
 
@@ -163,7 +192,7 @@ fn held_config(given: &args::Proxy) -> Result<Option<HeldConfig>, Failure> {
     if flags.isolation == Some(HeldIsolation::RepeatableRead) {
         held.isolation = Isolation::RepeatableRead;
     }
-    held.reads_wait = flags.reads == Some(HeldReads::Wait);
+    held.reads_wait = reads_wait(flags.reads);
     held.copied_settings.clone_from(&flags.copy_setting);
     held.peer_listen = flags.peer_listen.unwrap_or(held.peer_listen);
     held.peer_address.clone_from(&flags.peer_address);

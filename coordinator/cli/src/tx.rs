@@ -1,13 +1,12 @@
-//! Implements `accede status` and the `accede tx` commands.
+//! Implements the `accede tx` commands.
 
 use std::collections::HashSet;
 
 use accede_proto::{
     Xid,
     v1::{
-        self, GetStatusRequest, GetTransactionRequest, ListTransactionsRequest,
-        ListTransactionsResponse, RepairRequest, Search, TransactionDetail,
-        insight_client::InsightClient,
+        self, GetTransactionRequest, ListTransactionsRequest, ListTransactionsResponse,
+        RepairRequest, Search, TransactionDetail, insight_client::InsightClient,
     },
 };
 use clap::ValueEnum as _;
@@ -21,8 +20,7 @@ use crate::{
     failure::Failure,
     output::Output,
     text, tx_control,
-    upgrade::Upgrade,
-    view::{self, DetailView, ListView, StatusView},
+    view::{self, DetailView, ListView},
     why::why,
 };
 
@@ -51,20 +49,6 @@ struct Repaired {
     xid: String,
     verb: &'static str,
     branches: Vec<u32>,
-}
-
-/// Runs `accede status`.
-///
-/// # Errors
-/// When the coordinator cannot be reached.
-pub(crate) async fn status(mut client: Coordinator, output: Output) -> Result<(), Failure> {
-    let answer = client.operator.get_status(GetStatusRequest {}).await;
-    let status = answer
-        .map_err(|status| client.failure(&status))?
-        .into_inner();
-    let mut view = StatusView::from(status);
-    view.upgrade = Upgrade::of_coordinator(&client).await;
-    output.write(&view, &view.to_text(output))
 }
 
 /// Runs `accede tx …`.

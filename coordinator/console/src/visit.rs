@@ -3,8 +3,9 @@
 use std::{convert::Infallible, sync::Arc};
 
 use accede_proto::v1::{
-    CoordinatorStatus, Empty, GetStatusRequest, Matches, Search, Viewer,
+    CoordinatorStatus, Empty, GetStatusRequest, Matches, ProcessList, Search, Viewer,
     cluster_client::ClusterClient, insight_client::InsightClient, operator_client::OperatorClient,
+    processes_client::ProcessesClient,
 };
 use axum::extract::FromRequestParts;
 use http::{header::AUTHORIZATION, request::Parts};
@@ -93,6 +94,17 @@ impl Visit {
             .get_status(self.call(GetStatusRequest {}))
             .await?
             .into_inner())
+    }
+
+    /// Is empty if the coordinator is too old to have the list.
+    pub(crate) async fn processes(&self) -> Result<ProcessList, Status> {
+        let mut client = ProcessesClient::new(self.console.service.clone());
+        match client.list(self.call(Empty {})).await {
+            Err(status) if status.code() == tonic::Code::Unimplemented => {
+                Ok(ProcessList::default())
+            }
+            listed => Ok(listed?.into_inner()),
+        }
     }
 
     pub(crate) async fn search(&self, search: Search) -> Result<Matches, Status> {

@@ -8,6 +8,7 @@ pub mod bulk;
 pub mod escape;
 pub mod instances;
 pub mod members;
+pub mod safety;
 pub mod text;
 pub mod waits;
 pub mod why;

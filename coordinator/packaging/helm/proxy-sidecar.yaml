@@ -32,7 +32,6 @@ spec:
             - --http-listen=0.0.0.0:6580
             # For AT, leave out the rest. With IPv6, write [$(POD_IP)]:6544.
             - --mode=held
-            - --reads=wait
             - --peer-listen=$(POD_IP):6544
             - --tls-certificate=/etc/accede-proxy/tls.crt
             - --tls-key=/etc/accede-proxy/tls.key
@@ -48,7 +47,7 @@ spec:
             - name: PROXY_DATABASE_URL
               valueFrom:
                 secretKeyRef: { name: orders-database, key: direct-url }
-            - { name: ACCEDE_CHECKS, value: all }
+            - { name: ACCEDE_SAFETY, value: "1" }
             - { name: ACCEDE_COORDINATOR, value: "https://accede.shop.svc:7700" }
             - { name: ACCEDE_CLIENT_CA, value: /etc/accede/ca.crt }
             - { name: ACCEDE_CLIENT_TOKEN_FILE, value: /etc/accede/token }
@@ -74,7 +73,7 @@ spec:
             - name: DATABASE_URL
               valueFrom:
                 secretKeyRef: { name: orders-database, key: proxy-url }
-            - { name: ACCEDE_CHECKS, value: all }
+            - { name: ACCEDE_SAFETY, value: "1" }
             - { name: ACCEDE_COORDINATOR, value: "https://accede.shop.svc:7700" }
             - { name: ACCEDE_CLIENT_CA, value: /etc/accede/ca.crt }
             - { name: ACCEDE_CLIENT_TOKEN_FILE, value: /etc/accede/token }

@@ -33,6 +33,7 @@ use crate::{
         REPORT_WAIT,
     },
     loss,
+    unmarked::Writer,
 };
 
 pub(super) struct ClientHost<'a> {
@@ -43,6 +44,7 @@ pub(super) struct ClientHost<'a> {
     startup: &'a [u8],
     user: &'a [u8],
     is_own_database: bool,
+    writer: Writer,
     cancelable: Option<Cancelable<'a>>,
     /// The XID whose turn the client has taken last.
     holding: Option<Arc<Holding>>,
@@ -68,6 +70,7 @@ impl<'a> ClientHost<'a> {
             is_own_database: database == shared.upstream.database().as_bytes(),
             cancelable: None,
             holding: None,
+            writer: Writer::of_startup(startup),
             has_doomed: false,
             stopping: Box::pin(shared.clients.stopping.child_token().cancelled_owned()),
         }
@@ -365,6 +368,12 @@ impl Host for ClientHost<'_> {
 
     fn requires_xid(&self) -> bool {
         self.shared.requires_transaction && self.is_own_database
+    }
+
+    fn note_unmarked_write(&self) {
+        if self.is_own_database {
+            self.writer.note_unmarked_write();
+        }
     }
 
     fn holds(&self, xid: Xid) -> bool {

@@ -133,6 +133,9 @@ pub(super) struct Server {
     pub(super) status: Option<u16>,
     /// The session accepts several statements in one text now, whatever the client asked for.
     pub(super) accepts_several: bool,
+    /// What an empty `accede.xid` stands for.
+    pub(super) default_scope: accede_proxy_wire::Scope,
+    pub(super) writer: crate::unmarked::Writer,
 }
 
 impl Server {

@@ -19,6 +19,7 @@ use super::{
 use crate::{
     limits::{CONNECT_TIMEOUT, LOGIN_TIMEOUT, MAX_LOGIN_BYTES},
     stream::Stream,
+    unmarked::Writer,
 };
 
 /// What `caching_sha2_password` sends if it has the password cached, and if it needs it in full.
@@ -79,6 +80,8 @@ pub(super) async fn log_in(
         connection_id: greeting.connection_id,
         capabilities: login.capabilities,
         status: None,
+        default_scope: login.default_scope,
+        writer: Writer::of_user(&login.user),
         accepts_several: login.capabilities.has_multi_statements,
     };
     let security = Security {

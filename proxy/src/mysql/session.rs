@@ -76,9 +76,9 @@ impl<'a> Session<'a> {
         Self {
             shared,
             client,
+            scope: server.default_scope,
             server,
             security,
-            scope: Scope::Plain,
             prepared: HashMap::new(),
             last_prepared: None,
             lender: None,
@@ -207,7 +207,11 @@ impl<'a> Session<'a> {
     async fn change_user(&mut self, request: &[u8]) -> Result<(), Failure> {
         let has_secret = handshake::has_secret(&request[1..])?;
         self.forget().await?;
-        self.server.start(request).await?;
+        // Pools reset a connection in this way, with the name from its URL.
+        let (credentials, _) = handshake::without_local_suffix(&request[1..]);
+        self.server
+            .start(&[&request[..1], &credentials].concat())
+            .await?;
         let both = (&mut *self.client, &mut self.server);
         login::authenticate(both, self.shared, self.security, has_secret).await?;
         Ok(())

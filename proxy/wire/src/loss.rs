@@ -7,13 +7,19 @@
 //! | has written, and its COMMIT has no known outcome, or follows a failure | is certain |
 //! | has written, and the client rolls it back after a failed statement | is suspected |
 //! | has a write that fails | is suspected |
+//! | has changes, and the client rolls it back or leaves, although nothing has failed | is deliberate |
+//! | the same after a write that found no row, as in optimistic locking | is deliberate, but may be repeated |
 //! | meets a duplicate key in its first write, as `get_or_create` does | is none |
 //! | is rolled back to a savepoint after the failure | is none |
 //! | meets a conflict, after which clients repeat it | is none |
 
 use std::collections::VecDeque;
 
-use accede_proto::{Xid, checks::LOST_WRITES};
+use accede_proto::{
+    Xid,
+    checks::LOST_WRITES,
+    uncommitted::{Rollback, Uncommitted},
+};
 
 use crate::{ErrorResponse, codes, target::Targets};
 
@@ -26,6 +32,8 @@ pub struct Loss {
     pub why: String,
     /// If false, the client has seen the failure, and may have made up for it.
     pub is_certain: bool,
+    /// The client has discarded the writes itself, which only the safety level refuses.
+    pub is_deliberate: bool,
     /// Present if the client knows of a certain loss, and can make up for it by writing these tables
     /// again.
     pub repeatable: Option<Targets>,
@@ -79,6 +87,7 @@ impl Failed {
             xid: self.xid,
             why: format!("{LOST_WRITES}{what} (error {})", self.code),
             is_certain,
+            is_deliberate: false,
             repeatable: None,
         }
     }
@@ -96,6 +105,9 @@ pub(crate) fn changes_rows(tag: &[u8]) -> Option<bool> {
 pub struct Writes {
     /// How many statements have changed rows.
     count: u64,
+    /// Their global transaction.
+    xid: Option<Xid>,
+    uncommitted: Uncommitted,
     /// The tables that they have changed.
     targets: Targets,
     /// Those of them that were changed since the last rollback to a savepoint.
@@ -110,11 +122,33 @@ pub struct Writes {
 
 impl Writes {
     /// Notes a statement that has changed rows, with its [table](crate::target) if that is known.
-    pub fn note_change(&mut self, target: Option<u64>) {
-        self.count += 1;
+    pub fn note_change(&mut self, xid: Xid, target: Option<u64>, is_insert: bool) {
+        (self.xid, self.count) = (Some(xid), self.count + 1);
+        match is_insert {
+            true => self.uncommitted.note_write(true),
+            false => self.uncommitted.note_update(),
+        }
         self.has_unknown_target |= target.is_none();
         self.targets.extend(target);
         self.kept_targets.extend(target);
+    }
+
+    /// Notes a write that has found no row.
+    pub fn note_miss(&mut self) {
+        self.uncommitted.note_write(false);
+    }
+
+    /// Notes that the changes are known to concern only temporary tables, or nothing at all.
+    pub(crate) fn note_nothing_lasting(&mut self) {
+        self.uncommitted = Uncommitted::default();
+    }
+
+    /// Notes SAVEPOINT, or with `is_release` its release.
+    pub fn note_savepoint(&mut self, is_release: bool) {
+        match is_release {
+            true => self.uncommitted.note_release(),
+            false => self.uncommitted.note_savepoint(),
+        }
     }
 
     /// Notes the table of a write whose command tag is still to come.
@@ -129,13 +163,20 @@ impl Writes {
     }
 
     /// Notes a command tag of PostgreSQL. `is_write` decides if the tag has no count of changed rows.
-    pub(crate) fn note_tag(&mut self, tag: &[u8], is_write: bool) {
+    pub(crate) fn note_tag(&mut self, xid: Xid, tag: &[u8], is_write: bool) {
+        if matches!(tag, b"SAVEPOINT\0" | b"RELEASE\0") {
+            self.note_savepoint(tag == b"RELEASE\0");
+        }
         let Some(has_changed) = changes_rows(tag).or(is_write.then_some(true)) else {
             return;
         };
         let target = self.expected_targets.pop_front();
-        if has_changed {
-            self.note_change(target);
+        let is_insert = tag.starts_with(b"INSERT ");
+        match has_changed {
+            true => self.note_change(xid, target, is_insert),
+            // INSERT … ON CONFLICT DO NOTHING is no sign of a retry.
+            false if is_insert => {}
+            false => self.note_miss(),
         }
     }
 
@@ -143,6 +184,7 @@ impl Writes {
     pub fn note_recovery(&mut self) {
         self.failed = None;
         self.kept_targets.clear();
+        self.uncommitted.note_rollback_to_savepoint();
     }
 
     /// Notes that the client has sent COMMIT, so that the next failure is that of the commit.
@@ -155,7 +197,10 @@ impl Writes {
         self.expected_targets.clear();
         let what = match failed.cause {
             Cause::Disconnect => Some("a local transaction lost its connection to the database"),
-            Cause::Conflict => None,
+            Cause::Conflict => {
+                self.uncommitted.note_conflict();
+                None
+            }
             // A deferred unique constraint fails `get_or_create` only at its commit.
             Cause::Duplicate if self.is_committing && self.count <= 1 => {
                 self.count = 0;
@@ -201,8 +246,26 @@ impl Writes {
             Some(failed) if ended.count > 0 && failed.cause != Cause::Conflict => {
                 Some(failed.loss("a local transaction rolled back after a failure", false))
             }
-            _ => ended.go_on(),
+            _ => ended.go_on().or_else(|| ended.discard()),
         }
+    }
+
+    fn discard(self) -> Option<Loss> {
+        let rollback = self.uncommitted.rollback();
+        let xid = self
+            .xid
+            .filter(|_| self.has_written() && rollback != Rollback::Harmless)?;
+        let may_repeat = rollback == Rollback::MayBeRetried && !self.has_unknown_target;
+        Some(Loss {
+            xid,
+            why: format!(
+                "{LOST_WRITES}a local transaction that had written was rolled back, or closed \
+                 without its commit; commit it, or undo its writes with a savepoint"
+            ),
+            is_certain: true,
+            is_deliberate: true,
+            repeatable: may_repeat.then_some(self.targets),
+        })
     }
 
     /// Ends a transaction that the client wants to commit, although a failure has rolled it back.

@@ -28,6 +28,12 @@ impl Scope {
         }
     }
 
+    /// This scope, or `default` in place of [`Plain`](Self::Plain).
+    #[must_use]
+    pub fn or(self, default: Self) -> Self {
+        if self == Self::Plain { default } else { self }
+    }
+
     /// Whether statements that cannot be undone are refused.
     pub(crate) fn is_guarded(self) -> bool {
         matches!(self, Self::Global(_) | Self::Closed)

@@ -157,6 +157,8 @@ pub struct Session<R> {
     cancel_key: Option<Vec<u8>>,
     /// The value of `accede.xid` that the client has set.
     scope: Scope,
+    /// What an empty value stands for.
+    default_scope: Scope,
     transaction: Transaction,
     names: Names,
     unanswered: VecDeque<Sent>,
@@ -194,15 +196,17 @@ pub struct Session<R> {
 impl<R: Rules> Session<R> {
     /// Starts a session whose client has sent this startup packet.
     pub fn new(rules: R, client: Client, startup: &[u8]) -> Self {
+        let (startup, default_scope) = crate::startup::for_server(startup);
         Self {
             io: Buffers {
-                to_server: startup.into(),
+                to_server: startup[..].into(),
                 ..Buffers::default()
             },
             rules,
             login: Some(Login::new(client)),
             cancel_key: None,
-            scope: Scope::Plain,
+            scope: default_scope,
+            default_scope,
             transaction: Transaction::default(),
             names: Names::default(),
             unanswered: VecDeque::new(),

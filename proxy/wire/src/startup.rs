@@ -1,7 +1,9 @@
 //! The first packet of a connection, which has no type byte.
 
+use std::borrow::Cow;
+
 use crate::{
-    ErrorResponse, codes, limits,
+    ErrorResponse, Scope, codes, limits,
     message::{damaged, string},
 };
 
@@ -118,6 +120,45 @@ pub fn requires_xid(packet: &[u8]) -> bool {
     xids(packet).any(|value| value == b"required")
 }
 
+/// Returns the packet of a [`Startup::Login`] as the server must get it, and the scope of a connection
+/// without an XID. The server would take `local` for an XID.
+pub(crate) fn for_server(login: &[u8]) -> (Cow<'_, [u8]>, Scope) {
+    if !xids(login).any(|value| value == b"local") {
+        return (login.into(), Scope::Plain);
+    }
+    let mut body = Vec::new();
+    for (name, value) in parameters(login).filter(|(name, _)| *name != b"accede.xid") {
+        let value = match name {
+            b"options" => without_xid(value),
+            _ => value.to_vec(),
+        };
+        // A pooler behind the proxy may refuse any `options`.
+        if name != b"options" || !value.is_empty() {
+            body.extend([name, b"\0", &value, b"\0"].concat());
+        }
+    }
+    body.push(0);
+    let version = login[4..8]
+        .try_into()
+        .expect("parameters follow the version");
+    (
+        packet(u32::from_be_bytes(version), &body).into(),
+        Scope::Local,
+    )
+}
+
+fn without_xid(options: &[u8]) -> Vec<u8> {
+    let mut kept: Vec<&[u8]> = Vec::new();
+    for word in options.split_inclusive(u8::is_ascii_whitespace) {
+        if word.trim_ascii().ends_with(b"accede.xid=local") {
+            kept.pop_if(|flag| flag.trim_ascii() == b"-c");
+        } else {
+            kept.push(word);
+        }
+    }
+    kept.concat()
+}
+
 /// The values that a packet gives to `accede.xid`, as a parameter or in `options`.
 fn xids(packet: &[u8]) -> impl Iterator<Item = &[u8]> {
     parameters(packet).flat_map(|(name, value)| {
@@ -135,10 +176,10 @@ fn xids(packet: &[u8]) -> impl Iterator<Item = &[u8]> {
 /// not track it.
 fn check_xid(value: &[u8]) -> Result<(), ErrorResponse> {
     match value {
-        b"" | b"required" => Ok(()),
+        b"" | b"required" | b"local" => Ok(()),
         _ => Err(unsupported(
-            "in the connection string, accede.xid can only be `required`; send SET accede.xid = '…' \
-             after connecting",
+            "in the connection string, accede.xid can only be `required` or `local`; send SET \
+             accede.xid = '…' after connecting",
         )),
     }
 }
@@ -161,6 +202,25 @@ mod tests {
         assert_eq!(read(&named), Ok(Startup::Login(b"shop")));
         assert_eq!(read(&packet("user\0ann\0\0")), Ok(Startup::Login(b"ann")));
         assert_eq!(read(&TLS_REQUEST), Ok(Startup::Tls));
+    }
+
+    #[test]
+    fn local_does_not_reach_the_server() {
+        for (given, expected) in [
+            (
+                "options\0-c accede.xid=local\0user\0ann\0\0",
+                "user\0ann\0\0",
+            ),
+            ("accede.xid\0local\0user\0ann\0\0", "user\0ann\0\0"),
+            (
+                "options\0-c accede.xid=local -c a=local\0user\0\0\0",
+                "options\0-c a=local\0user\0\0\0",
+            ),
+        ] {
+            let given = packet(given);
+            let (sent, scope) = for_server(&given);
+            assert_eq!((&sent[4..], scope), (&packet(expected)[4..], Scope::Local));
+        }
     }
 
     #[test]

@@ -111,6 +111,14 @@ pub trait Rules {
         false
     }
 
+    /// Whether the database has the capture, which announces a branch's first change.
+    fn is_captured(&self) -> bool {
+        false
+    }
+
+    /// Notes a statement in [`Scope::Plain`] whose text shows that it writes rows.
+    fn note_unmarked_write(&self) {}
+
     /// Notes that the client has read rows under this XID, no earlier than the snapshot.
     fn note_read(&self, _xid: Xid, _snapshot: &str) {}
 

@@ -127,6 +127,7 @@ pub fn check_held(program: &[u8]) {
         reads_wait: input.u8() % 2 == 1,
         lock_wait: Duration::from_secs(10),
         has_all_checks: true,
+        has_level: false,
         copied_settings: Vec::new(),
         has_written: server::HAS_WRITTEN,
         is_mark: "false",

@@ -17,8 +17,8 @@ with the next.
 
 With --database, connect your service, migrations and tests to the proxy, which serves every database
 of that server. An empty database, and one that you did not name, gets Accede's tables only when a
-global transaction or a message first needs them. New tables need no further step. The proxy has
-ACCEDE_CHECKS=all, unless you set that variable to another value, such as warn.
+global transaction or a message first needs them. New tables need no further step. Set ACCEDE_SAFETY=1,
+as in production. Without it, the proxy has ACCEDE_CHECKS=all, unless you set that to warn.
 
 Examples:
   accede dev --database postgres://app:secret@localhost:5432/shop
@@ -36,7 +36,7 @@ pub(crate) struct Dev {
     /// How a local transaction ends inside a global one. MySQL and MariaDB have only `at`.
     #[arg(long, value_enum, default_value_t = ProxyMode::At, requires = "database")]
     pub(crate) mode: ProxyMode,
-    /// With --mode held, what a read does about rows that are undecided. [default: nowait]
+    /// With --mode held, what a read does about rows that are undecided. [default: wait with ACCEDE_SAFETY=1, else nowait]
     #[arg(long, value_enum, value_name = "RULE")]
     pub(crate) reads: Option<HeldReads>,
     /// Where services connect. Each further server gets the next port. Port 0 picks free ones.
@@ -55,7 +55,7 @@ pub(crate) struct Dev {
     /// Accept a trigger whose effects a rollback cannot undo. May be repeated.
     #[arg(long, value_name = "TABLE:TRIGGER", value_parser = table_and_trigger, requires = "database")]
     pub(crate) allow_trigger: Vec<(String, String)>,
-    /// Refuse writes without an XID, unless accede.xid is 'local'.
+    /// Refuse writes without an XID, unless accede.xid is 'local'. ACCEDE_SAFETY=1 implies this.
     #[arg(long, requires = "database")]
     pub(crate) require_transaction: bool,
     #[command(flatten)]

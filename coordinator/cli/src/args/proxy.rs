@@ -59,7 +59,7 @@ pub(crate) struct Proxy {
     /// The number of worker threads.
     #[arg(long, value_name = "N", default_value = "1")]
     pub(crate) threads: NonZeroUsize,
-    /// Refuse writes without an XID, unless accede.xid is 'local'.
+    /// Refuse writes without an XID, unless accede.xid is 'local'. ACCEDE_SAFETY=1 implies this.
     #[arg(long)]
     pub(crate) require_transaction: bool,
     #[command(flatten)]
@@ -113,7 +113,7 @@ pub(crate) struct HeldOptions {
     /// How long a session is held before its global transaction is rolled back. [default: 60s]
     #[arg(long, value_name = "DURATION", value_parser = max_hold)]
     pub(crate) max_hold: Option<Duration>,
-    /// What a read does about rows that an undecided global transaction has changed. [default: nowait]
+    /// What a read does about rows that an undecided global transaction has changed. [default: wait with ACCEDE_SAFETY=1, else nowait]
     #[arg(long, value_enum, value_name = "RULE")]
     pub(crate) reads: Option<HeldReads>,
     /// The weakest isolation level of a held session. [default: read-committed]

@@ -74,12 +74,15 @@ impl Banner<'_> {
                     .to_owned(),
             );
         }
+        if !self.urls.is_empty() && !accede_link::safety::is_on() {
+            lines.push("The proxy lacks the safety level; start this with ACCEDE_SAFETY=1.".into());
+        }
         lines.push("\nIn another terminal:".to_owned());
         if address.port() != DEFAULT_PORT {
             lines.push(format!("  export ACCEDE_COORDINATOR=http://{address}"));
         }
         if !self.urls.is_empty() {
-            lines.push("  export ACCEDE_CHECKS=all".to_owned());
+            lines.push("  export ACCEDE_SAFETY=1".to_owned());
         }
         if self.secret.is_random {
             lines.push(format!("  export WEBHOOK_SECRET={}", self.secret.text));

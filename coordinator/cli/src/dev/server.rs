@@ -18,9 +18,10 @@ use super::{
     url::DatabaseUrl,
 };
 use crate::{
-    args::{Dev, HeldReads, MySqlOptions, ProxyMode},
+    args::{Dev, MySqlOptions, ProxyMode},
     client::Target,
     failure::Failure,
+    proxy,
 };
 
 const LOCK_TIMEOUT: Duration = Duration::from_secs(10);
@@ -88,7 +89,7 @@ impl Server {
         let held = (common.given.mode == ProxyMode::Held).then(|| {
             let mut held = HeldConfig::default();
             held.commits_last = !prepares;
-            held.reads_wait = common.given.reads == Some(HeldReads::Wait);
+            held.reads_wait = proxy::reads_wait(common.given.reads);
             held
         });
         let config = Config {
@@ -99,7 +100,7 @@ impl Server {
             tls: None,
             insecure: common.insecure,
             max_connections: MAX_CONNECTIONS,
-            requires_transaction: common.given.require_transaction,
+            requires_transaction: proxy::requires_transaction(common.given.require_transaction),
         };
         let (commits_last, named) = (held.is_some() && !prepares, urls.clone());
         let proxy = match kind {
@@ -110,7 +111,7 @@ impl Server {
             }
             Kind::MySql => {
                 let mut mysql = MySqlConfig::default();
-                mysql.requires_transaction = common.given.require_transaction;
+                mysql.requires_transaction = config.requires_transaction;
                 let proxy = MySqlServerProxy::start(&config, &mysql, notices);
                 proxy.await.map(Proxy::MySql)
             }

@@ -52,13 +52,14 @@ impl DatabaseUrl {
     }
 
     /// The URL with which this process connects to a database of the same server. It leaves out
-    /// `accede.xid=required`, and the options of other drivers, such as Prisma's.
+    /// the value of `accede.xid`, and the options of other drivers, such as Prisma's.
     pub(super) fn own(&self, database: &str) -> String {
         let mut url = self.with_options(|name, option| match name {
             "options" => Some(["=", "%3D", "%3d"].iter().fold(
                 option.to_owned(),
                 |option, equals| {
                     let setting = format!("accede.xid{equals}");
+                    let option = option.replace(&format!("{setting}local"), &setting);
                     option.replace(&format!("{setting}required"), &setting)
                 },
             )),

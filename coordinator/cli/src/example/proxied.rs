@@ -23,7 +23,7 @@ const PLACEHOLDER: &str = "{{accede}}";
 /// Where a project keeps its own clone of the repository, if it needs one.
 const OWN_CLONE: &str = "accede-source";
 /// The command that runs the coordinator and the proxy for the example.
-const DEV: &str = "accede dev --database postgres://postgres@127.0.0.1:5432/wallet \
+const DEV: &str = "ACCEDE_SAFETY=1 accede dev --database postgres://postgres@127.0.0.1:5432/wallet \
                    --database postgres://postgres@127.0.0.1:5432/booking";
 
 /// The language-specific parts of a starter project.
@@ -156,8 +156,10 @@ cd "$(dirname "$0")"
 exec </dev/null
 
 proxy=postgres://postgres@127.0.0.1:6543
+# This marks a connection's writes as belonging to no global transaction.
+local='options=-c%20accede.xid%3Dlocal'
 for db in wallet booking; do
-    psql --no-psqlrc --no-password --quiet --set ON_ERROR_STOP=1 --file "$db.sql" "$proxy/$db" || {{
+    psql --no-psqlrc --no-password --quiet --set ON_ERROR_STOP=1 --file "$db.sql" "$proxy/$db?$local" || {{
         echo 'error: cannot create the tables. That needs psql, PGPASSWORD if there is a password, and this running:' >&2
         echo '  {DEV}' >&2
         exit 1
@@ -166,13 +168,11 @@ done
 
 {install}
 
-# This turns slips that would only log a warning into errors.
-export ACCEDE_CHECKS=all
-# With accede.xid=required, the database refuses a write that has lost its XID.
-options='options=-c%20accede.xid%3Drequired'
-DATABASE_URL="$proxy/wallet?$options" {wallet} &
+# This refuses the mistakes that could commit half of a transaction.
+export ACCEDE_SAFETY=1
+DATABASE_URL="$proxy/wallet" {wallet} &
 wallet=$!
-DATABASE_URL="$proxy/booking?$options" {booking} &
+DATABASE_URL="$proxy/booking" {booking} &
 booking=$!
 trap 'kill "$wallet" "$booking" 2>/dev/null || true' EXIT
 trap exit HUP INT TERM

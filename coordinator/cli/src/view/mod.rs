@@ -7,6 +7,7 @@ mod message;
 mod resources;
 mod roles;
 mod row_locks;
+mod safety;
 mod status;
 mod subscriptions;
 mod tables;
@@ -18,6 +19,7 @@ pub(crate) use members::MembersView;
 pub(crate) use resources::ResourcesView;
 pub(crate) use roles::other_roles;
 pub(crate) use row_locks::RowLocksView;
+pub(crate) use safety::SafetyView;
 pub(crate) use status::StatusView;
 pub(crate) use subscriptions::{DeliveryView, SubscriptionsView};
 pub(crate) use tables::{

@@ -6,7 +6,7 @@ use accede_explain::escape;
 use accede_proto::v1::{AttachedAgent, CoordinatorStatus, ResourceStatus};
 use serde::Serialize;
 
-use super::{hex, kind_word};
+use super::{SafetyView, hex, kind_word};
 use crate::{output::Output, output::trimmed, text, upgrade::Upgrade};
 
 /// What `accede status --json` prints.
@@ -36,6 +36,8 @@ pub(crate) struct StatusView {
     warnings: Vec<String>,
     #[serde(flatten)]
     pub(crate) upgrade: Upgrade,
+    #[serde(flatten)]
+    pub(crate) safety: Option<SafetyView>,
 }
 
 #[derive(Debug, Serialize)]
@@ -80,6 +82,7 @@ impl From<CoordinatorStatus> for StatusView {
             workers: status.workers,
             warnings: status.warnings,
             upgrade: Upgrade::default(),
+            safety: None,
             agents: status.agents.into_iter().map(AgentView::from).collect(),
             resources: status
                 .resources
@@ -126,6 +129,7 @@ impl StatusView {
         if !self.resources.is_empty() {
             parts.push(self.resources_table(output));
         }
+        parts.extend(self.safety.iter().flat_map(|it| it.tables(output)));
         parts.extend(
             self.warnings
                 .iter()

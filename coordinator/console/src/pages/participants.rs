@@ -1,8 +1,10 @@
-//! The participants page: databases, actions and the agents that serve them.
+//! The participants page: databases, actions and the agents that serve them, and who has the safety
+//! level.
 
 use std::cmp::Reverse;
 
-use accede_proto::v1::ResourceStatus;
+use accede_explain::safety;
+use accede_proto::v1::{ProcessList, ResourceStatus};
 use maud::{Markup, html};
 
 use super::PageResult;
@@ -23,6 +25,7 @@ pub(super) async fn page(visit: &Visit) -> PageResult {
             number(agent.open_orders),
         ]
     });
+    let protection = protection(&visit.processes().await?);
     let body = html! {
         h1 #title { "Participants" }
         section #agents.most {
@@ -30,8 +33,39 @@ pub(super) async fn page(visit: &Visit) -> PageResult {
             (table(["Agent", "Serves", "#Attached for", "#Open orders"], agents, "No agent is attached."))
         }
         section #resources.rest { h2 { "Databases and actions" } (resources(status.resources.iter())) }
+        (protection)
     };
     Ok(Page::live("Participants", body))
+}
+
+fn protection(list: &ProcessList) -> Markup {
+    let columns = [
+        "Process",
+        "Kind",
+        "Version",
+        "Mode",
+        "Safety",
+        "#Unmarked writes",
+        "Hosts",
+        "#Last seen",
+    ];
+    let processes = list.processes.iter();
+    let rows = (processes.clone()).map(|group| safety::row(group).map(|cell| user(&cell)));
+    let databases = list
+        .databases
+        .iter()
+        .map(|it| [resource(&it.resource), html! { (safety::replication(it)) }]);
+    html! {
+        section #safety.most {
+            h2 { "Safety" }
+            (table(columns, rows, "No process has contacted this leader yet."))
+            @for remedy in processes.filter_map(safety::remedy) { p { (user(&remedy)) } }
+        }
+        section #replication.rest {
+            h2 { "Replication" }
+            (table(["Database", "Replication"], databases, "No agent has reported a database server."))
+        }
+    }
 }
 
 pub(super) fn sort_problems_first(all: &mut [ResourceStatus]) {

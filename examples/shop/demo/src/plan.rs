@@ -136,9 +136,7 @@ impl Plan {
         }
         let name = url.rsplit('/').next().unwrap_or_default();
         match self.kind == DatabaseKind::Postgres {
-            true => {
-                format!("postgres://postgres@{proxy}/{name}?options=-c%20accede.xid%3Drequired")
-            }
+            true => format!("postgres://postgres@{proxy}/{name}"),
             false => format!("mysql://root@{proxy}/{name}"),
         }
     }
@@ -152,9 +150,6 @@ impl Plan {
             .args(["--coordinator", &self.coordinators()]);
         if self.clients == Some(Clients::Held) {
             command.args(["--mode", "held"]);
-        }
-        if self.kind != DatabaseKind::Postgres {
-            command.arg("--require-transaction");
         }
         command
     }
@@ -210,6 +205,8 @@ impl Plan {
                 command.env_remove(name);
             }
         }
+        // The services in Rust choose the level in their code.
+        command.envs(self.has_proxies().then_some(("ACCEDE_SAFETY", "1")));
         Process::start(Start {
             name: part.name(),
             command,

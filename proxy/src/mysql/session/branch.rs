@@ -14,7 +14,7 @@ use crate::{
     monitoring::Commit,
     mysql::{
         Served,
-        classify::{Kind, Piece},
+        classify::{Kind, Piece, first_word},
         failure::{Failure, fatal},
         lender::Lender,
     },
@@ -216,8 +216,13 @@ impl Session<'_> {
             .then(|| target::of(sql.as_bytes()));
         if !is_open {
             self.note_committed(&Targets::from_iter(target));
-        } else if self.has_written() && (target.is_some() || !self.writes.has_written()) {
-            self.writes.note_change(target);
+        } else if let Some(xid) = self.scope.xid().filter(|_| self.has_written()) {
+            let is_insert = first_word(sql.as_bytes()).eq_ignore_ascii_case("insert");
+            if target.is_some() || !self.writes.has_written() {
+                self.writes.note_change(xid, target, is_insert);
+            } else if piece.kind == Kind::Write && !is_insert {
+                self.writes.note_miss();
+            }
         }
         let pipe = &mut self.lender.as_mut().expect("`lend` was called").pipe;
         let correction = Correction {
@@ -382,6 +387,7 @@ impl Session<'_> {
     }
 
     pub(super) async fn set_scope(&mut self, scope: Scope) -> Result<(), Failure> {
+        let scope = scope.or(self.server.default_scope);
         if scope == self.scope {
             return Ok(());
         }

@@ -184,6 +184,9 @@ impl Session<'_> {
             _ if may_be_several => vec![first, Kind::Other("EXECUTE".to_owned())],
             _ => vec![first],
         };
+        if self.scope == Scope::Plain && kinds.iter().any(Kind::writes_rows) {
+            self.server.writer.note_unmarked_write();
+        }
         if requires && kinds.iter().any(Kind::writes_rows) {
             return Err(Error::unsupported(
                 "this write has no XID, but the proxy runs with --require-transaction; pass the \
@@ -359,7 +362,12 @@ impl Session<'_> {
             Kind::Savepoint if first_word(text.as_bytes()).eq_ignore_ascii_case("rollback") => {
                 self.writes.note_recovery();
             }
-            Kind::Savepoint | Kind::Write => self.judge(Writes::go_on).await,
+            Kind::Savepoint => {
+                let is_release = first_word(text.as_bytes()).eq_ignore_ascii_case("release");
+                self.writes.note_savepoint(is_release);
+                self.judge(Writes::go_on).await;
+            }
+            Kind::Write => self.judge(Writes::go_on).await,
             _ => {}
         }
         match &piece.kind {

@@ -122,6 +122,8 @@ pub struct Connection<'a, H: Host> {
     servers: Servers<H>,
     /// The value of `accede.xid` that the client has set.
     scope: Scope,
+    /// What an empty value stands for.
+    default_scope: Scope,
     /// Writes without an XID are refused.
     requires_xid: bool,
     /// False from `SET accede.reads = nowait` until the next `SET accede.xid`.
@@ -163,7 +165,8 @@ impl<'a, H: Host> Connection<'a, H> {
         startup: &[u8],
     ) -> Self {
         let mut own = Server::new(own);
-        own.pipe.output.extend_from_slice(startup);
+        let (startup, default_scope) = crate::startup::for_server(startup);
+        own.pipe.output.extend_from_slice(&startup);
         own.settings = Some(0);
         Self {
             id: host.new_id(),
@@ -177,12 +180,13 @@ impl<'a, H: Host> Connection<'a, H> {
                 turn: None,
                 peer: None,
             },
-            scope: Scope::Plain,
+            scope: default_scope,
+            default_scope,
             requires_xid: false,
             local_reads_wait: true,
             committed: None,
             local: Local::default(),
-            settings: Settings::new(startup),
+            settings: Settings::new(&startup),
             parameters: Parameters::new(),
             statements: HashMap::new(),
             closed: Vec::new(),

@@ -31,6 +31,9 @@ pub trait Host: Send {
         false
     }
 
+    /// Notes a write that has neither an XID nor the mark `local`.
+    fn note_unmarked_write(&self) {}
+
     /// The current time.
     fn now(&self) -> Instant;
 

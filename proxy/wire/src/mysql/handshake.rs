@@ -1,6 +1,7 @@
 //! The server's greeting and the client's login, which the proxy passes on with fewer capabilities.
 
 use super::{Malformed, packet::Fields};
+use crate::Scope;
 
 const LONG_PASSWORD: u32 = 1;
 const FOUND_ROWS: u32 = 1 << 1;
@@ -98,6 +99,10 @@ pub struct Login {
     pub capabilities: Capabilities,
     /// It contains a password or a proof of one.
     pub has_secret: bool,
+    /// The user's name, as the server gets it.
+    pub user: Vec<u8>,
+    /// The scope of the connection while it has no XID.
+    pub default_scope: Scope,
 }
 
 impl Login {
@@ -121,11 +126,12 @@ impl Login {
         };
         let unoffered = DEPRECATE_EOF & !greeting.shown;
         let flags = wanted & !(HIDDEN | unoffered | SSL) | if uses_tls { SSL } else { 0 };
+        let (credentials, default_scope) = without_local_suffix(fields.0);
         let packet = [
             &flags.to_le_bytes(),
             &packet[4..28],
             &extended.to_le_bytes(),
-            fields.0,
+            &credentials,
         ];
         Ok(Self {
             packet: packet.concat(),
@@ -136,6 +142,8 @@ impl Login {
                 deprecates_eof: flags & DEPRECATE_EOF != 0,
             },
             has_secret: has_secret(fields.0)?,
+            user: Fields(&credentials).terminated()?.to_vec(),
+            default_scope,
         })
     }
 
@@ -149,6 +157,17 @@ impl Login {
     #[must_use]
     pub fn tls_request(&self) -> &[u8] {
         &self.packet[..TLS_REQUEST_BYTES]
+    }
+}
+
+/// Removes `~local` from the user's name, with which `packet` starts. That suffix asks for
+/// [`Scope::Local`], because MySQL's URLs have no option that all drivers pass on.
+#[must_use]
+pub fn without_local_suffix(packet: &[u8]) -> (Vec<u8>, Scope) {
+    let end = packet.iter().position(|byte| *byte == 0).unwrap_or(0);
+    match packet[..end].strip_suffix(b"~local") {
+        Some(user) => ([user, &packet[end..]].concat(), Scope::Local),
+        None => (packet.to_vec(), Scope::Plain),
     }
 }
 

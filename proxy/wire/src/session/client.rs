@@ -190,6 +190,11 @@ impl<R: Rules> Session<R> {
         };
         self.has_sent_write |= statement.is_write();
         let runs = matches!(tag, QUERY | EXECUTE | FUNCTION_CALL);
+        let writes_rows =
+            matches!(statement, Statement::Write | Statement::Search(_)) && statement.is_write();
+        if runs && writes_rows && self.scope() == Scope::Plain {
+            self.rules.note_unmarked_write();
+        }
         match &statement {
             // Preparing a statement takes table locks, which the proxy would later mistake for
             // writes made without the XID. So set the XID on the server before the Parse.
@@ -224,7 +229,7 @@ impl<R: Rules> Session<R> {
                 }
             }
             Statement::SetScope(scope) => {
-                self.scope = *scope;
+                self.scope = scope.or(self.default_scope);
                 // Before a Sync, the server may be in a transaction that no BEGIN has opened.
                 self.transaction.is_late |= self.is_in_block() || self.is_unsynced;
                 self.reply_complete("SET");
@@ -383,7 +388,11 @@ impl<R: Rules> Session<R> {
     /// can be rechecked. Returns `None` if the values have not arrived.
     fn with_values(&self, search: Search, header: Header) -> Option<Statement> {
         if self.scope() == Scope::Plain {
-            return Some(Statement::Work);
+            return Some(if search.only_locks {
+                Statement::Work
+            } else {
+                Statement::Write
+            });
         }
         let body = header.body(&self.io.from_client, limits::MAX_STATEMENT_BYTES)?;
         let bound = search.bound(string(string(body).1).1);

@@ -221,7 +221,7 @@ impl<R: Rules> Session<R> {
         }
         let sent = self.unanswered.front();
         let doubt = if tag == COMMAND_COMPLETE {
-            if self.transaction.joined.xid().is_some() {
+            if let Some(xid) = self.transaction.joined.xid() {
                 let Transaction {
                     writes,
                     has_changes,
@@ -229,7 +229,14 @@ impl<R: Rules> Session<R> {
                 } = &mut self.transaction;
                 // Only the capture knows of a write inside a function.
                 let is_first_change = *has_changes && !writes.has_written();
-                writes.note_tag(body, is_first_change || sent.is_some_and(Sent::is_write));
+                writes.note_tag(
+                    xid,
+                    body,
+                    is_first_change || sent.is_some_and(Sent::is_write),
+                );
+                if !*has_changes && self.rules.is_captured() {
+                    writes.note_nothing_lasting();
+                }
             }
             let has_rows = std::mem::take(&mut self.transaction.has_rows);
             if has_rows || READS.iter().any(|read| body.starts_with(read)) {

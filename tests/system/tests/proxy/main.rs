@@ -28,6 +28,7 @@ mod restores;
 mod roles;
 mod route;
 mod rush;
+mod safety;
 mod schema;
 mod servers;
 mod shortcuts;

@@ -109,7 +109,7 @@ impl<H: Host> Connection<'_, H> {
     /// Handles `SET accede.xid`. An open local transaction moves only at its next statement.
     async fn set_scope(&mut self, scope: Scope) -> Step {
         self.settle().await?;
-        self.scope = scope;
+        self.scope = scope.or(self.default_scope);
         self.local_reads_wait = true;
         let is_needed = |xid| {
             Some(xid) == scope.xid()

@@ -11,7 +11,7 @@ use crate::{
 impl<H: Host> Connection<'_, H> {
     /// Notes a client's statement that has ended with this command tag.
     pub(super) fn note_success(&mut self, sql: &Sql, tag: &[u8]) {
-        if self.servers.branch().is_some() {
+        if let Place::Held(xid) = self.servers.current {
             if sql.is_write() {
                 let target = target::of(&sql.text);
                 self.local.writes.expect_target(target);
@@ -19,7 +19,7 @@ impl<H: Host> Connection<'_, H> {
                     self.local.timed_tables.insert(target);
                 }
             }
-            self.local.writes.note_tag(tag, sql.is_write());
+            self.local.writes.note_tag(xid, tag, sql.is_write());
             self.local.has_work |= changes_rows(tag) == Some(true);
         }
     }
@@ -45,11 +45,12 @@ impl<H: Host> Connection<'_, H> {
 
     /// Updates the local transaction's writes, and reports the loss that this shows.
     pub(super) fn judge(&mut self, update: impl FnOnce(&mut Writes) -> Option<Loss>) {
-        let Some(loss) = update(&mut self.local.writes) else {
+        let loss = update(&mut self.local.writes);
+        let Some(loss) = loss.filter(|loss| !loss.is_deliberate || self.options.has_level) else {
             return;
         };
         let repeatable = loss.repeatable.as_ref();
-        let repeatable = repeatable.filter(|_| !self.options.has_all_checks);
+        let repeatable = repeatable.filter(|_| loss.is_deliberate || !self.options.has_all_checks);
         match repeatable.zip(self.servers.branch()) {
             Some((tables, branch)) => {
                 let lost = tables.iter().map(|table| (*table, loss.why.clone()));

@@ -37,7 +37,10 @@ impl<H: Host> Connection<'_, H> {
             }
             Some(false) => Ok(()),
             None if self.options.has_all_checks => {
-                let message = format!("{UNCHECKED} (ACCEDE_CHECKS=warn allows this)");
+                let message = match self.options.has_level {
+                    true => UNCHECKED.to_owned(),
+                    false => format!("{UNCHECKED} (ACCEDE_CHECKS=warn allows this)"),
+                };
                 Err(unsupported(&message).into())
             }
             None => {

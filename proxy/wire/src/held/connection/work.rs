@@ -10,6 +10,7 @@ use super::{
     reads::Read,
 };
 use crate::{
+    Scope,
     held::{
         Access, Advisory, Argument, Cursor, Host, Kind, Sql, locks,
         settings::{self, Change, Values},
@@ -117,6 +118,9 @@ impl<H: Host> Connection<'_, H> {
 
     /// Checks that a statement may run on the current server, and notes what it may change.
     pub(super) fn admit(&mut self, sql: Arc<Sql>, parameters: &[u8]) -> Step<Run> {
+        if self.scope == Scope::Plain && sql.access == Access::Write && !self.local.is_ordinary {
+            self.host.note_unmarked_write();
+        }
         self.check(&sql)?;
         let changes: Vec<_> = sql
             .sets

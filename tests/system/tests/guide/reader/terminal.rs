@@ -82,7 +82,7 @@ impl BusyTerminal {
     ) -> anyhow::Result<Self> {
         let mut command = Command::new("bash");
         command
-            .args(["-c", &format!("exec {program}")])
+            .args(["-c", &format!("exec env {program}")])
             .stdin(Stdio::null());
         environment.start(name, folder, command).map(Self)
     }

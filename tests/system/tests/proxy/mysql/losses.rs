@@ -3,8 +3,11 @@
 use accede_test_servers::until;
 use anyhow::{Context as _, Result};
 
-use super::{Fixture, TAKE};
-use crate::losses::{EVERYWHERE, Verdict};
+use super::{Client, Fixture, TAKE};
+use crate::{
+    losses::{EVERYWHERE, Verdict},
+    safety::ROLLBACKS,
+};
 
 #[tokio::test]
 async fn caught_failure_of_a_write_prevents_the_global_commit_with_all_checks() -> Result<()> {
@@ -63,4 +66,34 @@ async fn failed_commit_or_killed_session_prevents_the_global_commit_until_it_is_
     })
     .await?;
     Verdict::RollsBack.check(&f, xid).await
+}
+
+#[tokio::test]
+async fn level_refuses_unmarked_and_discarded_writes() -> Result<()> {
+    let mut f = Fixture::new(&[]).await?;
+    f.client_with(0).await?.run(TAKE).await?;
+    f.until_safety(false, "at off 1").await?;
+    f.processes.set_level("1");
+    f.proxy = f.proxy_to(&f.url, &[]).await?;
+    f.until_safety(true, "none or asynchronous").await?;
+    f.client_with(0).await?.fails(TAKE, 1235).await?;
+
+    let login = format!(
+        "root~local\0\0{}\0mysql_native_password\0",
+        f.proxy.database
+    );
+    let mut job = Client::log_in(f.proxy.port, 0, &login).await?;
+    job.ok(&[TAKE, "SET accede.xid = ''", TAKE]).await?;
+    assert_eq!(f.count().await?, "97");
+
+    for (statements, verdict) in ROLLBACKS {
+        let xid = f.begin().await?;
+        let mut client = f.client_in(xid).await?;
+        for sql in *statements {
+            client.query(sql).await?;
+        }
+        let checked = verdict.check(&f, xid).await;
+        checked.with_context(|| format!("{statements:?}"))?;
+    }
+    Ok(())
 }

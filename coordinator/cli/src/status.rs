@@ -1,0 +1,61 @@
+//! Implements `accede status`.
+
+use accede_explain::{safety, text};
+use accede_proto::v1::{Empty, GetStatusRequest, ProcessList, processes_client::ProcessesClient};
+use tonic::Code;
+
+use crate::{
+    client::Coordinator,
+    failure::Failure,
+    output::Output,
+    upgrade::Upgrade,
+    view::{SafetyView, StatusView},
+};
+
+/// Runs `accede status`.
+///
+/// # Errors
+/// When the coordinator cannot be reached.
+pub(crate) async fn run(mut client: Coordinator, output: Output) -> Result<(), Failure> {
+    let answer = client.operator.get_status(GetStatusRequest {}).await;
+    let status = answer
+        .map_err(|status| client.failure(&status))?
+        .into_inner();
+    let mut view = StatusView::from(status);
+    view.upgrade = Upgrade::of_coordinator(&client).await;
+    view.safety = processes(&client).await?.map(SafetyView::from);
+    output.write(&view, &view.to_text(output))
+}
+
+/// Runs `accede status --safety`.
+///
+/// # Errors
+/// When a process lacks the level, or the coordinator cannot tell.
+pub(crate) async fn check_safety(client: Coordinator, output: Output) -> Result<(), Failure> {
+    let too_old = "this coordinator is too old to know the safety level; upgrade it first";
+    let list = processes(&client).await?.ok_or(Failure::failed(too_old))?;
+    let lacking = list.processes.iter().filter_map(safety::remedy).count() as u64;
+    let is_empty = list.processes.is_empty();
+    let view = SafetyView::from(list);
+    output.write(&view, &view.to_text(output))?;
+    match lacking {
+        0 if is_empty => Err(Failure::Shown(
+            "there is nothing to check; run a global transaction first".to_owned(),
+        )),
+        0 => Ok(()),
+        _ => Err(Failure::Shown(format!(
+            "ACCEDE_SAFETY=1 is missing in {}",
+            text::count(lacking, "place")
+        ))),
+    }
+}
+
+/// Returns `None` if the coordinator is too old.
+async fn processes(client: &Coordinator) -> Result<Option<ProcessList>, Failure> {
+    let mut processes = ProcessesClient::new(client.connection.clone());
+    match processes.list(Empty {}).await {
+        Ok(list) => Ok(Some(list.into_inner())),
+        Err(status) if status.code() == Code::Unimplemented => Ok(None),
+        Err(status) => Err(client.failure(&status)),
+    }
+}
