@@ -133,7 +133,7 @@ class TransactionTest {
 
     @ParameterizedTest
     @ValueSource(booleans = {true, false})
-    void innerTransactionThatIsStillRunningRollsBack(boolean isBorrowed) {
+    void innerTransactionThatIsStillRunningRollsBack(boolean isBorrowed) throws Exception {
         var entered = new CompletableFuture<Void>();
         var release = new CompletableFuture<Void>();
         Action<Exception> detach = () -> {
