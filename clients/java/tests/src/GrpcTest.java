@@ -1,4 +1,5 @@
 import static org.junit.jupiter.api.Assertions.assertEquals;
+import static org.junit.jupiter.api.Assertions.assertFalse;
 import static org.junit.jupiter.api.Assertions.assertThrows;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
@@ -13,6 +14,7 @@ import io.grpc.Channel;
 import io.grpc.ClientInterceptor;
 import io.grpc.ClientInterceptors;
 import io.grpc.Context;
+import io.grpc.ForwardingServerCall.SimpleForwardingServerCall;
 import io.grpc.ManagedChannel;
 import io.grpc.Metadata;
 import io.grpc.MethodDescriptor;
@@ -38,15 +40,19 @@ import java.net.InetSocketAddress;
 import java.nio.charset.StandardCharsets;
 import java.sql.SQLException;
 import java.util.List;
+import java.util.Map;
 import java.util.Scanner;
 import java.util.concurrent.Callable;
 import java.util.concurrent.CountDownLatch;
 import java.util.concurrent.Future;
 import java.util.concurrent.LinkedBlockingQueue;
+import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.concurrent.atomic.AtomicInteger;
 import org.junit.jupiter.api.AfterEach;
 import org.junit.jupiter.api.Tag;
 import org.junit.jupiter.api.Test;
+import org.junit.jupiter.params.ParameterizedTest;
+import org.junit.jupiter.params.provider.ValueSource;
 
 class GrpcTest {
     private static final MethodDescriptor.Marshaller<String> TEXT = new MethodDescriptor.Marshaller<>() {
@@ -77,6 +83,11 @@ class GrpcTest {
     }
 
     private void serve(ServerInterceptor interceptor, Handler handler) throws Exception {
+        serve(List.of(interceptor), false, handler);
+    }
+
+    /** Takes the interceptors from the outermost. The channel repeats a call to Stock/Take after DATA_LOSS. */
+    private void serve(List<ServerInterceptor> interceptors, boolean isOnEventLoop, Handler handler) throws Exception {
         ServerCalls.ServerStreamingMethod<String, String> method = (request, response) -> {
             try {
                 handler.handle(request, response);
@@ -87,10 +98,14 @@ class GrpcTest {
         var service = ServerServiceDefinition.builder("Stock")
                 .addMethod(UNARY, ServerCalls.asyncUnaryCall(method::invoke))
                 .addMethod(STREAM, ServerCalls.asyncServerStreamingCall(method)).build();
-        server = NettyServerBuilder.forAddress(new InetSocketAddress("127.0.0.1", 0))
-                .addService(ServerInterceptors.intercept(service, interceptor)).build().start();
+        var builder = NettyServerBuilder.forAddress(new InetSocketAddress("127.0.0.1", 0))
+                .addService(ServerInterceptors.interceptForward(service, interceptors));
+        server = (isOnEventLoop ? builder.directExecutor() : builder).build().start();
+        var retries = Map.of("name", List.of(Map.of("service", "Stock", "method", "Take")), "retryPolicy", Map.of(
+                "maxAttempts", 2.0, "initialBackoff", "0.01s", "maxBackoff", "0.01s", "backoffMultiplier", 1.0,
+                "retryableStatusCodes", List.of("DATA_LOSS")));
         channel = NettyChannelBuilder.forAddress(new InetSocketAddress("127.0.0.1", server.getPort()))
-                .usePlaintext().build();
+                .defaultServiceConfig(Map.of("methodConfig", List.of(retries))).usePlaintext().build();
     }
 
     @AfterEach
@@ -324,5 +339,92 @@ class GrpcTest {
                 Support.assertRollsBack("ABORTED", () -> failure(new XidClientInterceptor(), code));
             }
         }
+    }
+
+    /** While the flag is set, it replaces one whole response by a status that the channel retries. */
+    private static ServerInterceptor losingResponse(AtomicBoolean losesNext) {
+        return new ServerInterceptor() {
+            @Override
+            public <Q, R> ServerCall.Listener<Q> interceptCall(
+                    ServerCall<Q, R> call, Metadata headers, ServerCallHandler<Q, R> next) {
+                return next.startCall(!losesNext.getAndSet(false) ? call : new SimpleForwardingServerCall<>(call) {
+                    @Override
+                    public void sendHeaders(Metadata lost) {
+                    }
+
+                    @Override
+                    public void sendMessage(R lost) {
+                    }
+
+                    @Override
+                    public void close(Status lost, Metadata trailers) {
+                        super.close(Status.DATA_LOSS, new Metadata());
+                    }
+                }, headers);
+            }
+        };
+    }
+
+    @ParameterizedTest
+    @ValueSource(booleans = {false, true})
+    @Tag("level")
+    void hiddenRetryRunsOnlyIfTheFirstAttemptHasNotWritten(boolean isOnEventLoop) throws Exception {
+        var losesNext = new AtomicBoolean();
+        var runs = new AtomicInteger();
+        var twoLayers = List.of(losingResponse(losesNext), new XidServerInterceptor(), new XidServerInterceptor());
+        serve(twoLayers, isOnEventLoop, (name, response) -> {
+            assertFalse(Thread.currentThread().getClass().getName().contains("netty"));
+            runs.incrementAndGet();
+            if (name.equals("throws")) {
+                throw Support.SOLD_OUT;
+            } else if (!name.equals("reads")) {
+                rows.insert(name);
+            }
+            respond(response, "ok");
+        });
+        Support.ACCEDE.transaction("calls", () -> {
+            losesNext.set(true);
+            call(STRICT, "reads");
+            call(STRICT, "first");
+            ClientCalls.blockingUnaryCall(ClientInterceptors.intercept(channel, STRICT, new XidClientInterceptor()),
+                    UNARY, CallOptions.DEFAULT, "two hooks");
+            assertEquals(Status.Code.UNKNOWN, failure(XidClientInterceptor.lenient(), "throws").getCode());
+        });
+        Support.rollBack(() -> {
+            losesNext.set(true);
+            assertEquals(Status.Code.ABORTED, failure(STRICT, "once").getCode());
+        });
+        assertEquals(6, runs.get());
+        rows.expect("first", "two hooks");
+    }
+
+    @Test
+    @Tag("level")
+    void levelMakesClientsStrictAndCallsWithoutAnXidLocal() throws Exception {
+        serve(new XidServerInterceptor(), (name, response) -> {
+            if (name.equals("local")) {
+                rows.insert(name);
+            }
+            response.onError(Status.NOT_FOUND.asException());
+        });
+        failure(XidClientInterceptor.lenient(), "local");
+        Support.ACCEDE.transaction("allows", () -> failure(new XidClientInterceptor(Status.Code.NOT_FOUND), "none"));
+        Support.assertRollsBack("NOT_FOUND", () -> failure(new XidClientInterceptor(), "none"));
+        rows.expect("local");
+    }
+
+    @Test
+    @Tag("level")
+    void successMustEchoTheCallId() throws Exception {
+        var gateway = new ServerInterceptor() {
+            @Override
+            public <Q, R> ServerCall.Listener<Q> interceptCall(
+                    ServerCall<Q, R> call, Metadata headers, ServerCallHandler<Q, R> next) {
+                headers.discardAll(Metadata.Key.of("x-accede-call", Metadata.ASCII_STRING_MARSHALLER));
+                return next.startCall(call, headers);
+            }
+        };
+        serve(List.of(gateway, new XidServerInterceptor()), false, (name, response) -> respond(response, "ok"));
+        Support.assertRollsBack("upgrade the called service's package", () -> failure(STRICT, "unechoed"));
     }
 }

@@ -1,3 +1,4 @@
+import accede.StrictCall;
 import accede.Xid;
 import com.sun.net.httpserver.HttpExchange;
 import com.sun.net.httpserver.HttpServer;
@@ -5,6 +6,8 @@ import java.io.IOException;
 import java.io.UncheckedIOException;
 import java.net.InetSocketAddress;
 import java.nio.charset.StandardCharsets;
+import java.util.List;
+import java.util.concurrent.CopyOnWriteArrayList;
 import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.concurrent.atomic.AtomicInteger;
 
@@ -14,9 +17,12 @@ import java.util.concurrent.atomic.AtomicInteger;
  * {@code /marked} gets a 404 that is rollback-only, and {@code /context} gets the request's header of that name.
  * {@code /unjoined} does not confirm the XID, and {@code /events} is a stream that never ends.
  * {@code /busy-unwritten} also says that it has not written, and {@code /flaky} hangs up every other time.
+ * {@code /unechoed} does not confirm the call's id.
  */
 final class Peer implements AutoCloseable {
     final AtomicInteger requests = new AtomicInteger();
+    /** The values of each request's x-accede-call, separated by commas. */
+    final List<String> callIds = new CopyOnWriteArrayList<>();
     private final HttpServer server;
     private final AtomicBoolean wasBusy = new AtomicBoolean();
 
@@ -37,6 +43,8 @@ final class Peer implements AutoCloseable {
     private void answer(HttpExchange exchange) throws IOException {
         exchange.getRequestBody().readAllBytes();
         requests.incrementAndGet();
+        String callId = String.join(",", exchange.getRequestHeaders().getOrDefault(StrictCall.ID_HEADER, List.of()));
+        callIds.add(callId);
         String answer = exchange.getRequestURI().getPath().substring(1);
         String header = answer.equals("context") ? "x-accede-context" : Xid.HEADER;
         byte[] xid = String.valueOf(exchange.getRequestHeaders().getFirst(header)).getBytes(StandardCharsets.UTF_8);
@@ -62,6 +70,9 @@ final class Peer implements AutoCloseable {
             // As from a gateway that forwards the headers of its own calls.
             exchange.getResponseHeaders().add("x-accede-joined", "0000000000000007");
             exchange.getResponseHeaders().add("x-accede-joined", new String(xid, StandardCharsets.UTF_8));
+        }
+        if (!callId.isEmpty()) {
+            exchange.getResponseHeaders().set(StrictCall.ID_HEADER, answer.equals("unechoed") ? "7" : "7, " + callId);
         }
         if (answer.equals("events")) {
             exchange.getResponseHeaders().set("Content-Type", "text/event-stream");

@@ -24,6 +24,8 @@ final class Relay implements AutoCloseable {
     /** The status that a call gets instead of being forwarded. */
     final Map<String, Integer> failing = new ConcurrentHashMap<>();
     final Accede client;
+    /** How the latest call has described its process. */
+    volatile String process;
     private final ExecutorService threads = Executors.newCachedThreadPool();
     private final HttpServer server;
 
@@ -45,6 +47,7 @@ final class Relay implements AutoCloseable {
         String call = path.substring("/accede.v1.".length());
         byte[] body = exchange.getRequestBody().readAllBytes();
         calls.add(call);
+        process = exchange.getRequestHeaders().getFirst("accede-process");
         try (exchange) {
             Integer status = failing.get(call);
             if (status != null) {

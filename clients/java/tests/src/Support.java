@@ -28,7 +28,7 @@ import org.junit.jupiter.api.function.Executable;
 final class Support {
     static final Accede ACCEDE = Accede.builder().coordinator(variable("ACCEDE_COORDINATOR")).build();
     static final Exception SOLD_OUT = new Exception("sold out");
-    /** The tests with the tag "checks" run both with and without the switch. */
+    /** The tests with the tag "checks" run both with and without the switch, and those with "level" only at that. */
     static final boolean CHECKS = "all".equals(System.getenv("ACCEDE_CHECKS"));
 
     private Support() {

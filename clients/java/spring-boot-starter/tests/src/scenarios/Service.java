@@ -1,5 +1,6 @@
 package scenarios;
 
+import accede.Safety;
 import java.net.URI;
 import java.util.Map;
 import java.util.stream.Stream;
@@ -30,7 +31,7 @@ public final class Service {
                 "server.address", "127.0.0.1",
                 "server.port", System.getenv("PORT"),
                 "spring.datasource.url", "jdbc:postgresql://" + database.getHost() + ":" + database.getPort()
-                        + database.getPath() + "?options=-c%20accede.xid%3Drequired",
+                        + database.getPath() + (Safety.isOn() ? "" : "?options=-c%20accede.xid%3Drequired"),
                 "spring.datasource.username", login[0],
                 "spring.datasource.password", login[1],
                 "accede.allowed-statuses", 404,

@@ -132,8 +132,8 @@ class Steps {
                 case "pending" -> leaveOpen(id);
                 case "publish" -> inTransaction(db -> Messages.publish(db, Message.text("entry.saved", id)));
                 case "receive" -> notes.add(inTransaction(db -> receive(db, id)));
-                case "call" -> client.post().uri(id).contentType(MediaType.APPLICATION_JSON).body(step.get(2))
-                        .retrieve().onStatus(code -> code.value() == 404, (sent, response) -> { }).toBodilessEntity();
+                case "call" -> send(client.post().uri(id), step.get(2));
+                case "put" -> send(client.put().uri(id), step.get(2));
                 case "respond" -> status = ((Number) first).intValue();
                 case "after_commit" -> XidContext.afterCommit(() -> entries.save(new Entry(id)));
                 case "after_rollback" -> XidContext.afterRollback(() -> entries.save(new Entry(id)));
@@ -155,6 +155,11 @@ class Steps {
                 case "lose" -> inBareThread(first);
                 default -> throw new AssertionError(step);
             }
+        }
+
+        private void send(RestClient.RequestBodySpec call, Object steps) {
+            call.contentType(MediaType.APPLICATION_JSON).body(steps).retrieve()
+                    .onStatus(code -> code.value() == 404, (sent, response) -> { }).toBodilessEntity();
         }
 
         private void keyed(Key<String> key, String result, Object steps) throws Exception {

@@ -24,7 +24,7 @@ public final class Accede {
     private static final long FIRST_UNDO_PAUSE_MS = 2;
     private static final long LONGEST_UNDO_PAUSE_MS = 200;
 
-    /** Created when a called service first needs a coordinator, because most never do. */
+    /** Created when a called service first needs a coordinator, because some never do. */
     private static Accede fromEnvironment;
 
     private final Supplier<Coordinator> coordinator;
@@ -381,6 +381,7 @@ public final class Accede {
         private boolean hasOwnAddresses;
 
         private Builder() {
+            Safety.requireKnownLevel();
         }
 
         private static Optional<String> variable(String name) {

@@ -5,11 +5,12 @@ import java.util.function.Function;
 
 /** The settings of a server's middleware, which give each request its scope. The client may be null. */
 record Admission(boolean isStrict, boolean isLocalByDefault, Accede client) {
-    static final Admission ANY = new Admission(false, false, null);
-    static final Admission STRICT = new Admission(true, false, null);
+    Admission(boolean isStrict) {
+        this(isStrict, Safety.isOn(), null);
+    }
 
-    Admission localByDefault() {
-        return new Admission(isStrict, true, client);
+    Admission localByDefault(boolean isOn) {
+        return new Admission(isStrict, isOn, client);
     }
 
     Admission with(Accede accede) {
@@ -20,7 +21,7 @@ record Admission(boolean isStrict, boolean isLocalByDefault, Accede client) {
     Scope admit(Function<String, List<String>> headers, boolean isSafeMethod, boolean mayBeCallback) {
         Xid xid = Xid.fromHeaders(headers).orElse(null);
         if (xid != null) {
-            return Scope.ofRequest(xid, Headers.readTimeLeft(headers), client);
+            return Scope.ofRequest(xid, Headers.readTimeLeft(headers), Headers.readCallId(headers), client);
         }
         if (isStrict && !isSafeMethod) {
             if (mayBeCallback && Headers.isCallback(headers)) {

@@ -115,7 +115,7 @@ final class Checkout implements PendingWork {
                 scope.setConflict(true);
             } else if (canCommit && UNKNOWN_OUTCOME.matcher(String.valueOf(error.getSQLState())).matches()
                     && !isOneSelect(sql)) {
-                scope.noteWrite();
+                noteWrite();
             }
             throw error;
         }
@@ -127,8 +127,13 @@ final class Checkout implements PendingWork {
 
     private void noteCommittedWrites() {
         if (scope.xid != null && proxy.takeCommittedWrites()) {
-            scope.noteWrite();
+            noteWrite();
         }
+    }
+
+    private void noteWrite() {
+        scope.noteWrite();
+        Effects.noteCommittedWrite(scope);
     }
 
     private void noteUse() {

@@ -4,7 +4,10 @@ import java.lang.System.Logger.Level;
 import java.util.Set;
 import java.util.concurrent.ConcurrentHashMap;
 
-/** The switch {@code ACCEDE_CHECKS=all}, for checks that could refuse a program that is right. For integrations. */
+/**
+ * The switch for checks that could refuse a program that is right: the {@link Safety} level, or
+ * {@code ACCEDE_CHECKS=all}. For integrations.
+ */
 public final class Checks {
     static final String VARIABLE = "ACCEDE_CHECKS";
 
@@ -14,10 +17,11 @@ public final class Checks {
     private Checks() {
     }
 
-    /** Whether the switch is on. If the variable has no value, it is on while an {@link AccedeTest} runs. */
+    /** Whether the switch is on. If {@code ACCEDE_CHECKS} has no value, it is on while an {@link AccedeTest} runs. */
     public static boolean areOn() {
         String value = System.getenv(VARIABLE);
-        return value == null || value.isEmpty() ? TestOverride.current() != null : value.equals("all");
+        return Safety.isOn()
+                || (value == null || value.isEmpty() ? TestOverride.current() != null : value.equals("all"));
     }
 
     /** Returns whether the switch is on. Otherwise it logs the complaint, once for each check. */
@@ -31,7 +35,7 @@ public final class Checks {
 
     /** Returns the message for something that is refused only because the switch is on. */
     public static String explain(String complaint) {
-        return complaint + " (ACCEDE_CHECKS=warn allows this)";
+        return Safety.isOn() ? complaint : complaint + " (ACCEDE_CHECKS=warn allows this)";
     }
 
     /** Throws an {@link IllegalStateException} if the switch {@link #refuses}. */

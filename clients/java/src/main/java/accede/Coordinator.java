@@ -26,17 +26,19 @@ import javax.net.ssl.SSLContext;
  * interrupts, so that an interrupted thread can still roll back, and learns the outcome of a commit.
  */
 final class Coordinator {
+    static final SecureRandom RANDOM = new SecureRandom();
+
     private static final long FIRST_PAUSE_MS = 20;
     private static final long LONGEST_PAUSE_MS = 1_000;
     private static final long SHORTEST_ATTEMPT_MS = 1_000;
     private static final long LONGEST_ATTEMPT_MS = 10_000;
     private static final Set<String> TRANSIENT_REFUSALS =
             Set.of("OVERLOADED", "LIMIT_REACHED", "NOT_LEADER", "SHUTTING_DOWN", "UNKNOWN_OUTCOME");
-    private static final SecureRandom RANDOM = new SecureRandom();
 
     private final List<URI> addresses;
     private final Work<String, IOException> token;
     private final HttpClient http;
+    private final ProcessHeader process = new ProcessHeader();
     /** The index of the address to try first. */
     private final AtomicInteger current = new AtomicInteger();
 
@@ -134,6 +136,7 @@ final class Coordinator {
                 .header("Content-Type", "application/json")
                 // A begin then shares the fsync of the transaction's first request.
                 .header("Accede-Begin", "early")
+                .header(ProcessHeader.NAME, process.value())
                 .POST(HttpRequest.BodyPublishers.ofString(body));
         String bearer = token.run();
         if (!bearer.isEmpty()) {
@@ -170,6 +173,8 @@ final class Coordinator {
                     + " (HTTP " + status + ")";
             if (status == 404 && refusal.isEmpty() && (rpc == Rpc.ADD || rpc == Rpc.CLAIM)) {
                 message = "it has no actions and idempotency keys yet; upgrade it (HTTP 404)";
+            } else if (status == 404 && refusal.isEmpty() && rpc == Rpc.START_CALL) {
+                message = "it is too old for the caller's safety level; upgrade it (HTTP 404)";
             }
             boolean isTransient =
                     refusal.isEmpty() ? status >= 500 || status == 429 : TRANSIENT_REFUSALS.contains(refusal);

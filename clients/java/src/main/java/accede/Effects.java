@@ -1,19 +1,24 @@
 package accede;
 
+import java.util.Map;
 import java.util.Set;
 import java.util.concurrent.ConcurrentHashMap;
 
 /**
  * The global transactions in which one attempt of {@link Retry}, or a task of it, has called an action, a saga or a
- * service that may write. Only their rollback takes that back, so another attempt would add to it.
+ * service that may write, or at the {@link Safety} level has committed a write. Only their rollback takes that back, so
+ * another attempt would add to it.
  */
 final class Effects {
     private static final String REPEATED = "retry cannot repeat an attempt that has called an action, a saga or"
             + " another service; call those outside retry";
+    private static final String REPEATED_WRITE = "retry cannot repeat an attempt that has committed a write; give each"
+            + " local transaction its own retry";
     private static final ThreadLocal<Effects> CURRENT = new ThreadLocal<>();
 
     private final Effects outer = CURRENT.get();
-    private final Set<Xid> transactions = ConcurrentHashMap.newKeySet();
+    /** For each, why the attempt must not be repeated. */
+    private final Map<Xid, String> transactions = new ConcurrentHashMap<>();
     /** Those in which it has made such a call through a client that is not strict. */
     private final Set<Xid> lenient = ConcurrentHashMap.newKeySet();
     /** The transaction in which another attempt may follow this one, once this has ended in a conflict. */
@@ -33,10 +38,20 @@ final class Effects {
 
     /** Makes the scope rollback-only if the caller is a task left over from an attempt that is being repeated. */
     static void note(Scope scope) {
-        note(scope.xid);
+        note(scope, REPEATED);
+    }
+
+    static void noteCommittedWrite(Scope scope) {
+        if (Safety.isOn()) {
+            note(scope, REPEATED_WRITE);
+        }
+    }
+
+    private static void note(Scope scope, String objection) {
         for (Effects attempt = CURRENT.get(); scope.xid != null && attempt != null; attempt = attempt.outer) {
+            attempt.transactions.putIfAbsent(scope.xid, objection);
             if (scope.xid.equals(attempt.repeatedIn)) {
-                XidContext.rollBackOnly(scope, REPEATED);
+                XidContext.rollBackOnly(scope, objection);
             }
         }
     }
@@ -44,7 +59,7 @@ final class Effects {
     /** Does nothing for null. */
     static void note(Xid xid) {
         for (Effects attempt = CURRENT.get(); xid != null && attempt != null; attempt = attempt.outer) {
-            attempt.transactions.add(xid);
+            attempt.transactions.putIfAbsent(xid, REPEATED);
         }
     }
 
@@ -65,8 +80,9 @@ final class Effects {
     String end(Xid xid) {
         // First, so that a task either sees this or is seen.
         repeatedIn = xid;
-        if (!transactions.isEmpty()) {
-            return REPEATED;
+        String objection = transactions.values().stream().findAny().orElse(null);
+        if (objection != null) {
+            return objection;
         }
         boolean isRefused = !lenient.isEmpty() && Checks.refuses("lenient call", "retry repeats an attempt that has"
                 + " called another service, whose writes then happen twice; call it outside retry");

@@ -21,6 +21,7 @@ final class Exchange implements AsyncListener {
 
     final Scope scope;
     final HeldResponse response;
+    final CallPermit permit;
 
     private int runningDispatches;
     private int runningTasks;
@@ -28,13 +29,16 @@ final class Exchange implements AsyncListener {
     private AsyncContext async;
     private boolean isCompleteRequested;
     private boolean hasEnded;
+    /** Whether a timeout or an error has ended the request, whose handler may still run in a thread of its own. */
+    private volatile boolean isCutShort;
     /** Set when the next dispatch has only to abort the connection. */
     private volatile boolean isAborting;
 
     Exchange(Scope scope, HttpServletRequest request, HttpServletResponse response) {
         this.scope = scope;
-        var failure = new RequestFailure(scope, request.getMethod() + " " + request.getRequestURI());
-        this.response = new HeldResponse(scope, failure, response, this::isAsync);
+        String target = request.getMethod() + " " + request.getRequestURI();
+        this.response = new HeldResponse(scope, new RequestFailure(scope, target), response, this::isAsync);
+        permit = new CallPermit(scope, target);
     }
 
     void dispatch(HttpServletRequest request, ServletResponse wrapped, FilterChain chain)
@@ -59,9 +63,19 @@ final class Exchange implements AsyncListener {
             XidContext.swap(outer);
             synchronized (this) {
                 runningDispatches--;
+                // An exception ends the request here.
+                if (async == null) {
+                    releasePermit();
+                }
             }
         }
         endIfDone();
+    }
+
+    private synchronized void releasePermit() {
+        if (runningDispatches == 0 && runningTasks == 0 && !isCutShort) {
+            permit.release();
+        }
     }
 
     /** Returns whether the caller has been sent 424. Otherwise the container responds with 500, or aborts. */
@@ -148,6 +162,7 @@ final class Exchange implements AsyncListener {
         try {
             isAborting = !response.end();
         } finally {
+            releasePermit();
             if (context != null && isAborting) {
                 context.dispatch();
             } else if (context != null) {
@@ -161,11 +176,13 @@ final class Exchange implements AsyncListener {
 
     @Override
     public void onTimeout(AsyncEvent event) {
+        isCutShort = true;
         response.fail("the request timed out before the service was done with it");
     }
 
     @Override
     public void onError(AsyncEvent event) {
+        isCutShort = true;
         if (event.getThrowable() instanceof IOException) {
             response.noteCallerLeft();
         }

@@ -1,6 +1,8 @@
 package accede;
 
 import java.time.Duration;
+import java.util.HashMap;
+import java.util.HexFormat;
 import java.util.List;
 import java.util.Map;
 import java.util.Objects;
@@ -11,7 +13,8 @@ import java.util.stream.Stream;
 /** The headers that carry a scope to another service. */
 final class Headers {
     /** A request in a transaction has only its own values of these. */
-    static final List<String> NAMES = List.of(Xid.HEADER, Xid.SEATA_HEADER, Xid.DEADLINE_HEADER);
+    static final List<String> NAMES =
+            List.of(Xid.HEADER, Xid.SEATA_HEADER, Xid.DEADLINE_HEADER, StrictCall.ID_HEADER);
 
     /** With the value {@link #NO_CONTEXT}, it says that a strict client's thread may have lost its XID. */
     static final String CONTEXT = "x-accede-context";
@@ -36,13 +39,32 @@ final class Headers {
                 .orElseGet(() -> Map.of(Xid.HEADER, scope.xid.toString()));
     }
 
-    static Map<String, String> writeStrict(Scope scope, boolean isSafeMethod) {
+    /**
+     * Returns the headers of one call, which at the {@link Safety} level has an id if it may write.
+     *
+     * @param presentId the id that the request already has, or null. It is kept only if it is that of a call in flight,
+     *     whose hook is then above this one and expects its echo
+     */
+    static Map<String, String> writeCall(Scope scope, boolean isSafeMethod, String presentId) {
+        if (scope.xid == null || isSafeMethod || !Safety.isOn()) {
+            return write(scope);
+        }
+        var headers = new HashMap<>(write(scope));
+        headers.put(StrictCall.ID_HEADER, presentId != null && StrictCall.isInFlight(scope, presentId) ? presentId
+                : HexFormat.of().toHexDigits(Coordinator.RANDOM.nextLong()));
+        return headers;
+    }
+
+    static Map<String, String> writeStrict(Scope scope, boolean isSafeMethod, String presentId) {
+        return scope == Scope.NONE ? Map.of(CONTEXT, NO_CONTEXT) : writeCall(scope, isSafeMethod, presentId);
+    }
+
+    static void refuseLateCall(Scope scope, boolean isSafeMethod) {
         if (scope.isClosed() && !isSafeMethod) {
             scope.noteRefusal("a call");
             throw new IllegalStateException("it is too late for a call in the global transaction " + scope.xid
                     + ", because " + scope.late.reportRefusal("call another service"));
         }
-        return scope == Scope.NONE ? Map.of(CONTEXT, NO_CONTEXT) : write(scope);
     }
 
     /** Takes a header's values, separated by commas, or null. */
@@ -62,6 +84,16 @@ final class Headers {
     static boolean isCallback(Function<String, List<String>> headers) {
         return Objects.requireNonNullElse(headers.apply("webhook-id"), List.<String>of()).stream()
                 .anyMatch(Callbacks.ID.asMatchPredicate());
+    }
+
+    /** Returns null if the request has none. */
+    static String readCallId(Function<String, List<String>> headers) {
+        List<String> ids = Objects.requireNonNullElse(headers.apply(StrictCall.ID_HEADER), List.of());
+        if (ids.stream().anyMatch(id -> !id.matches("[!-~]{1,64}") || !id.equals(ids.get(0)))) {
+            throw new IllegalArgumentException(String.format("header %s: \"%.80s\" is not one call id of 1 to 64"
+                    + " visible ASCII characters", StrictCall.ID_HEADER, String.join(", ", ids)));
+        }
+        return ids.isEmpty() ? null : ids.get(0);
     }
 
     /** Returns the shortest time that the request names, or null. */

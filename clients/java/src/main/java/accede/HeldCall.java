@@ -1,5 +1,6 @@
 package accede;
 
+import io.grpc.Attributes;
 import io.grpc.ForwardingServerCall.SimpleForwardingServerCall;
 import io.grpc.Metadata;
 import io.grpc.ServerCall;
@@ -19,7 +20,11 @@ final class HeldCall<Q, R> extends SimpleForwardingServerCall<Q, R> {
     private static final Set<Code> SERVER_ERRORS = Set.of(Code.UNKNOWN, Code.INTERNAL, Code.UNAVAILABLE, Code.DATA_LOSS,
             Code.DEADLINE_EXCEEDED, Code.UNIMPLEMENTED, Code.CANCELLED, Code.RESOURCE_EXHAUSTED);
 
+    /** Shows a second interceptor the call that has asked for the permit. */
+    static final Attributes.Key<HeldCall<?, ?>> WITH_PERMIT = Attributes.Key.create(HeldCall.class.getName());
+
     private final Scope scope;
+    private final CallPermit permit;
     private final RequestFailure failure;
     private final List<R> messages = new ArrayList<>();
     private int runningParts;
@@ -27,12 +32,29 @@ final class HeldCall<Q, R> extends SimpleForwardingServerCall<Q, R> {
     private Status status;
     private Metadata trailers;
     private boolean hasEnded;
+    private volatile boolean hasThrown;
     private volatile boolean hasSentHeaders;
 
     HeldCall(Scope scope, ServerCall<Q, R> call) {
         super(call);
         this.scope = scope;
         failure = new RequestFailure(scope, call.getMethodDescriptor().getFullMethodName());
+        permit = new CallPermit(scope, "POST /" + call.getMethodDescriptor().getFullMethodName());
+    }
+
+    @Override
+    public Attributes getAttributes() {
+        Attributes own = super.getAttributes();
+        return scope.callId == null ? own : own.toBuilder().set(WITH_PERMIT, this).build();
+    }
+
+    /** Returns whether the handler may run. Otherwise the call has been closed, as any that is rollback-only. */
+    boolean takePermit() {
+        boolean mayRun = permit.take();
+        if (!mayRun) {
+            close(Status.OK, new Metadata());
+        }
+        return mayRun;
     }
 
     @Override
@@ -81,6 +103,7 @@ final class HeldCall<Q, R> extends SimpleForwardingServerCall<Q, R> {
         try {
             part.run();
         } catch (Throwable error) {
+            hasThrown = true;
             noticeLeaving(Status.fromThrowable(error));
             scope.noteFailure(Admission.failedAfterResponse(error));
             if (!finishAfter("failed")) {
@@ -103,8 +126,26 @@ final class HeldCall<Q, R> extends SimpleForwardingServerCall<Q, R> {
         return status != null && !hasEnded;
     }
 
+    void runLastPart(Runnable part) {
+        try {
+            // The client or an outer interceptor may have closed the call.
+            finishScope();
+            runPart(part);
+        } finally {
+            scope.endRequest();
+            releasePermit();
+        }
+    }
+
+    /** A handler that was cancelled and has given no status may still run in a thread of its own. */
+    private synchronized void releasePermit() {
+        if (hasEnded || hasThrown) {
+            permit.release();
+        }
+    }
+
     /** For a call that has ended without a status from the handler. */
-    void finishScope() {
+    private void finishScope() {
         if (!scope.isFinished()) {
             noticeLeaving(Status.CANCELLED);
             scope.noteFailure("the call ended before the service was done with it");
@@ -168,7 +209,8 @@ final class HeldCall<Q, R> extends SimpleForwardingServerCall<Q, R> {
     }
 
     private Metadata confirming(Metadata metadata) {
-        return with(metadata, Headers.JOINED, scope.xid.toString());
+        Metadata joined = with(metadata, Headers.JOINED, scope.xid.toString());
+        return scope.callId == null ? joined : with(joined, StrictCall.ID_HEADER, scope.callId);
     }
 
     /** Returns a copy, because a handler may reuse its metadata. */

@@ -192,6 +192,9 @@ final class HeldResponse extends HttpServletResponseWrapper {
     private void mark(boolean isOwnError) {
         boolean isHarmless = isOwnError && scope.mayBeRepeated();
         container.setHeader(Headers.JOINED, scope.xid.toString());
+        if (scope.callId != null) {
+            container.setHeader(StrictCall.ID_HEADER, scope.callId);
+        }
         container.setHeader(Headers.WRITTEN, scope.hasWritten() && !isHarmless ? "1" : "0");
         if (scope.rollBackReason() != null && !isHarmless) {
             container.setHeader(StrictCall.ROLLBACK_ONLY_HEADER, "1");

@@ -43,7 +43,7 @@ public final class Key<T> {
      * @param key 1 to 255 bytes, or null to run without a key
      * @param request what tells two requests apart, by the values of its fields
      * @throws IllegalArgumentException if the key is empty or too long, or the request is not plain data
-     * @throws IllegalStateException if the request is null, with {@code ACCEDE_CHECKS=all}
+     * @throws IllegalStateException if the request is null, with all {@link Checks}
      */
     public static <T> Key<T> of(String key, Object request, Class<T> result) {
         return of(key, request, (Type) result);
@@ -79,7 +79,10 @@ public final class Key<T> {
         return new Key<>(text, content, resultType, Objects.requireNonNull(source), false);
     }
 
-    /** Returns a copy that only the coordinator remembers, for ten minutes by default. */
+    /**
+     * Returns a copy that only the coordinator remembers, for ten minutes by default. At the {@link Safety} level, a
+     * process without a database must say so with this.
+     */
     public Key<T> withoutDatabase() {
         return new Key<>(text, content, resultType, null, true);
     }

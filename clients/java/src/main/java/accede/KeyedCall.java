@@ -29,6 +29,11 @@ final class KeyedCall<T, E extends Exception> {
         var digest = Digests.sha256("accede-key\0" + name + "\0" + key.text + (test == null ? "" : test.keySalt()));
         id = new UUID(digest.getLong(), digest.getLong());
         DataSource database = key.database != null || key.isWithoutDatabase ? key.database : HookedSources.only(name);
+        if (database == null && !key.isWithoutDatabase && Safety.isOn()) {
+            throw new IllegalStateException("transaction \"" + name + "\" has an idempotency key but no database, so a"
+                    + " late duplicate would run again; pass an XidDataSource to Key.database, or accept that with"
+                    + " Key.withoutDatabase");
+        }
         stored = database == null ? null : new StoredResult(database, name, id, key.content);
     }
 

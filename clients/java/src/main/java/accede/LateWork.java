@@ -114,7 +114,7 @@ final class LateWork {
     }
 
     /** Recognizes Netty's and Reactor's threads by name, because a service may lack their jars or have shaded them. */
-    private static boolean isOnEventLoop() {
+    static boolean isOnEventLoop() {
         Class<?> type = Thread.currentThread().getClass();
         return type.getName().endsWith("io.netty.util.concurrent.FastThreadLocalThread")
                 || Stream.of(type.getInterfaces()).map(Class::getName)

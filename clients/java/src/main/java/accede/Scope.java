@@ -16,12 +16,14 @@ import java.util.function.Consumer;
  */
 final class Scope {
     /** In no transaction. A database with {@code accede.xid=required} refuses its writes. */
-    static final Scope NONE = new Scope(null, null, null, false);
+    static final Scope NONE = new Scope(null, null, null, null, false);
     /** Deliberately outside any transaction. */
-    static final Scope LOCAL = new Scope(null, null, null, false);
+    static final Scope LOCAL = new Scope(null, null, null, null, false);
 
     /** Null outside a transaction. Such a scope keeps no work, hooks or reason. */
     final Xid xid;
+    /** The id of the call that a request serves, or null. */
+    final String callId;
     /** Null for the client that the environment describes. */
     final Accede client;
     /** Whether it belongs to {@link XidContext#with}, whose end says nothing about the transaction. */
@@ -41,6 +43,10 @@ final class Scope {
     /** Whether this is local only by default, for a method such as GET. */
     private boolean isSafeRequest;
     private boolean hasWritten;
+    /** Whether a commit hook was registered after the scope had finished, as in a released stream. */
+    private boolean hasLateCommitHook;
+    /** Whether {@link #finishRequest} has counted any pending work as a write. */
+    private volatile boolean hasCheckedWork;
     private volatile boolean hasConflict;
     private volatile List<OrmSessions.Session> changedEarlier = List.of();
     private volatile boolean isFinished;
@@ -50,34 +56,35 @@ final class Scope {
     private volatile boolean isMarked;
     private volatile boolean isSafeToRepeat;
 
-    private Scope(Xid xid, Duration timeLeft, Accede client, boolean isBorrowed) {
+    private Scope(Xid xid, Duration timeLeft, String callId, Accede client, boolean isBorrowed) {
         this.xid = xid;
         this.deadline = timeLeft == null ? null : Long.valueOf(System.nanoTime() + timeLeft.toNanos());
+        this.callId = callId;
         this.client = client;
         this.isBorrowed = isBorrowed;
     }
 
     /** Returns the scope of a transaction that this process has begun. */
     static Scope of(Xid xid, Duration timeLeft, Accede client) {
-        return new Scope(xid, timeLeft, client, false);
+        return new Scope(xid, timeLeft, null, client, false);
     }
 
     /** Returns the scope of a request. Without an XID, it is like {@link #LOCAL}. */
-    static Scope ofRequest(Xid xid, Duration timeLeft, Accede client) {
-        var scope = new Scope(xid, timeLeft, client, false);
+    static Scope ofRequest(Xid xid, Duration timeLeft, String callId, Accede client) {
+        var scope = new Scope(xid, timeLeft, callId, client, false);
         scope.isRequestRunning = true;
         return scope;
     }
 
     static Scope ofOrdinaryRequest(Accede client, boolean isSafeMethod) {
-        Scope scope = ofRequest(null, null, client);
+        Scope scope = ofRequest(null, null, null, client);
         scope.isSafeRequest = isSafeMethod;
         return scope;
     }
 
     /** Returns a borrowed scope. Until the decision is known, it closes only under the switch of {@link Checks}. */
     static Scope borrowing(Xid xid, Accede client) {
-        return new Scope(xid, null, client, true);
+        return new Scope(xid, null, null, client, true);
     }
 
     Optional<Duration> timeLeft() {
@@ -89,7 +96,7 @@ final class Scope {
         if (xid == null) {
             return enclosing == null ? LOCAL : this;
         }
-        var scope = new Scope(null, null, null, false);
+        var scope = new Scope(null, null, null, null, false);
         scope.enclosing = this;
         return scope;
     }
@@ -167,6 +174,14 @@ final class Scope {
     /** Whether the request's failure leaves the transaction alone, whatever it has written. */
     boolean mayBeRepeated() {
         return isSafeToRepeat && !isMarked;
+    }
+
+    /**
+     * Whether the request is over, and is known to have left nothing that a repeat of its call would add to. A repeat
+     * would also hide that it was rollback-only, if its response was lost.
+     */
+    synchronized boolean isHarmlessToRepeat() {
+        return hasCheckedWork && isOver() && !isMarked && (isSafeToRepeat || !hasWritten() && !hasLateCommitHook);
     }
 
     private synchronized boolean keepReason(String reason) {
@@ -315,6 +330,7 @@ final class Scope {
                 // It may still commit after the response.
                 noteWrite();
             });
+            hasCheckedWork = true;
         }
         if (isSuccess) {
             checkConflict();
@@ -350,6 +366,7 @@ final class Scope {
 
     /** Keeps the hook until {@link #takeHooks}. Returns false if the scope is finished, so that it may be too late. */
     synchronized boolean keep(Hook hook) {
+        hasLateCommitHook |= isFinished && hook.awaited() == Outcome.COMMITTED;
         return !isFinished && hooks.add(hook);
     }
 

@@ -2,6 +2,7 @@ package accede;
 
 import java.net.URI;
 import java.util.Map;
+import java.util.Objects;
 import java.util.Set;
 import java.util.concurrent.CompletableFuture;
 import java.util.function.Consumer;
@@ -16,14 +17,21 @@ import java.util.function.UnaryOperator;
 public final class StrictCall {
     /** The response header of a service that must roll back. No status is allowed with it. */
     public static final String ROLLBACK_ONLY_HEADER = "x-accede-rollback-only";
+    /**
+     * The header with the id of a call, which the called service runs only once and echoes. A hook that sends an XID
+     * must remove any such header that {@link #headers} has not returned.
+     */
+    public static final String ID_HEADER = "x-accede-call";
     /** A service releases a longer body before it is done, and then reports a failure only by breaking that off. */
     public static final int MAX_HELD_BYTES = 1 << 20;
 
     private final Scope scope;
     private final String name;
-    private final PendingWork inFlight = this::describeInFlight;
+    private final PendingWork inFlight = new InFlight();
     private final PendingWork unread = this::describeUnread;
     private final Consumer<Boolean> noteResponse;
+    /** Empty for a call without an id, and null until {@link #sending}. */
+    private volatile String id;
     private volatile boolean hasFailedAfterWrite;
     private volatile boolean mayBeStreaming;
     private volatile boolean hasBodyEnded;
@@ -42,18 +50,27 @@ public final class StrictCall {
 
     /**
      * Returns the headers to send. Without a context, they keep the called service from making ordinary writes.
-     * Unless the HTTP method is safe, {@link XidContext#retry} no longer repeats the current attempt.
+     * Unless the HTTP method is safe, {@link XidContext#retry} no longer repeats the current attempt, and at the
+     * {@link Safety} level the headers have a new id. So get them for each call, above any hidden retries.
      *
      * @throws IllegalStateException if it is too late for the transaction, unless the HTTP method is safe
      */
     public static Map<String, String> headers(String method) {
+        return headers(method, null);
+    }
+
+    /**
+     * Like {@link #headers(String)}, for a request that may already have an {@link #ID_HEADER}. The id of a call that
+     * is in flight is kept, so that a second hook on the same client, or a repeated attempt, sends that one.
+     */
+    public static Map<String, String> headers(String method, String presentId) {
         Scope scope = XidContext.awaitScope();
         boolean isSafe = Headers.SAFE_METHODS.contains(method);
-        Map<String, String> headers = Headers.writeStrict(scope, isSafe);
+        Headers.refuseLateCall(scope, isSafe);
         if (!isSafe) {
             Effects.note(scope);
         }
-        return headers;
+        return Headers.writeStrict(scope, isSafe, presentId);
     }
 
     /** Begins a call, which the name identifies in the reason for a rollback. */
@@ -81,8 +98,24 @@ public final class StrictCall {
         return Headers.mayHaveWritten(Headers.SAFE_METHODS.contains(method), headers.apply(Headers.WRITTEN));
     }
 
-    private String describeInFlight() {
-        return "the call " + name + " was still in flight; wait for its response";
+    /** Takes the call's {@link #headers}, whose id its response must echo. Without this, any echo passes. */
+    public void sending(Map<String, String> headers) {
+        id = headers.getOrDefault(ID_HEADER, "");
+    }
+
+    static boolean isInFlight(Scope scope, String id) {
+        return scope.work().stream().anyMatch(work -> work instanceof InFlight call && call.hasId(id));
+    }
+
+    private final class InFlight implements PendingWork {
+        boolean hasId(String wanted) {
+            return !wanted.isEmpty() && wanted.equals(id);
+        }
+
+        @Override
+        public String describe() {
+            return "the call " + name + " was still in flight; wait for its response";
+        }
     }
 
     private String describeUnread() {
@@ -93,7 +126,7 @@ public final class StrictCall {
 
     /**
      * Applies the {@link Checks} to an HTTP response, before the call is ended. If the call may write, its success must
-     * confirm the XID, and a body that may be a stream is pending work until {@link #bodyEnded}.
+     * confirm the XID and the id, and a body that may be a stream is pending work until {@link #bodyEnded}.
      *
      * @param headers returns the values of a response header, separated by commas, or null
      * @throws IllegalStateException if the response is refused, which makes the transaction roll back
@@ -105,7 +138,7 @@ public final class StrictCall {
         if (status >= 400 || status == 307 || status == 308 || isSafe) {
             return;
         }
-        String refusal = confirm(headers.apply(Headers.JOINED));
+        String refusal = confirm(headers);
         if (refusal != null) {
             throw new IllegalStateException(refusal);
         }
@@ -127,15 +160,24 @@ public final class StrictCall {
         hasFailedAfterWrite = isError && Headers.includes(written, "1");
     }
 
-    /** Takes the XIDs that a success confirms, or null. Returns why the transaction now rolls back, or null. */
-    String confirm(String joined) {
-        if (scope.xid == null || Headers.includes(joined, scope.xid.toString())) {
-            return null;
+    /** Returns what a success under an XID has failed to confirm, or null. */
+    private String describeUnconfirmed(UnaryOperator<String> headers) {
+        if (!Headers.includes(headers.apply(Headers.JOINED), scope.xid.toString())) {
+            return "the call " + name + " succeeded without confirming transaction " + scope.xid + " in "
+                    + Headers.JOINED + ", so a rollback may not undo its writes; add the middleware to that service,"
+                    + " let gateways pass the x-accede headers, or make the call inside XidContext.local";
         }
-        String complaint = "the call " + name + " succeeded without confirming transaction " + scope.xid + " in "
-                + Headers.JOINED + ", so a rollback may not undo its writes; add the middleware to that service, let"
-                + " gateways pass the x-accede headers, or make the call inside XidContext.local";
-        if (!Checks.refuses("unconfirmed call", complaint)) {
+        String echo = Objects.requireNonNullElse(headers.apply(ID_HEADER), "");
+        boolean isEchoed = id == null ? !Safety.isOn() || !echo.isEmpty() : id.isEmpty() || Headers.includes(echo, id);
+        return isEchoed ? null : "the call " + name + " succeeded without confirming its id in " + ID_HEADER + ", so it"
+                + " may have run twice; upgrade the called service's package, and let gateways pass the x-accede-"
+                + " headers";
+    }
+
+    /** Takes the headers of a success. Returns why the transaction now rolls back, or null. */
+    String confirm(UnaryOperator<String> headers) {
+        String complaint = scope.xid == null ? null : describeUnconfirmed(headers);
+        if (complaint == null || !Checks.refuses("unconfirmed call", complaint)) {
             return null;
         }
         String refusal = Checks.explain(complaint);

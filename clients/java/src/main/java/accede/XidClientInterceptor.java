@@ -22,18 +22,29 @@ public final class XidClientInterceptor implements ClientInterceptor {
     /** The error codes that do not roll back, or null if this interceptor is not strict. */
     private final Set<Code> allowed;
 
-    /** Creates an interceptor that leaves failures to the caller, unless the called service is rollback-only. */
+    /** Creates an interceptor that is {@link #strict} at the {@link Safety} level, and otherwise {@link #lenient}. */
     public XidClientInterceptor() {
-        this(null);
+        this(Safety.isOn() ? Set.of() : null);
+    }
+
+    /** Creates an interceptor that is {@link #strict}, and allows these codes. */
+    public XidClientInterceptor(Code... allowed) {
+        this(Set.copyOf(List.of(allowed)));
     }
 
     private XidClientInterceptor(Set<Code> allowed) {
+        Safety.requireKnownLevel();
         this.allowed = allowed;
+    }
+
+    /** Returns an interceptor that leaves failures to the caller, unless the called service is rollback-only. */
+    public static XidClientInterceptor lenient() {
+        return new XidClientInterceptor((Set<Code>) null);
     }
 
     /** Returns an interceptor that makes the transaction roll back after any status but OK and the allowed ones. */
     public static XidClientInterceptor strict(Code... allowed) {
-        return new XidClientInterceptor(Set.copyOf(List.of(allowed)));
+        return new XidClientInterceptor(allowed);
     }
 
     static Metadata.Key<String> key(String name) {
@@ -44,15 +55,19 @@ public final class XidClientInterceptor implements ClientInterceptor {
     public <Q, R> ClientCall<Q, R> interceptCall(MethodDescriptor<Q, R> method, CallOptions options, Channel next) {
         Scope scope = XidContext.awaitScope();
         ClientCall<Q, R> call = next.newCall(method, options);
-        Map<String, String> own = allowed == null ? Headers.write(scope) : Headers.writeStrict(scope, method.isSafe());
         if (allowed != null) {
+            Headers.refuseLateCall(scope, method.isSafe());
             Effects.note(scope);
         } else {
             Effects.noteLenientCall(scope);
         }
-        return own.isEmpty() ? call : new SimpleForwardingClientCall<>(call) {
+        boolean addsNothing = scope.xid == null && (allowed == null || scope.isLocal());
+        return addsNothing ? call : new SimpleForwardingClientCall<>(call) {
             @Override
             public void start(Listener<R> listener, Metadata headers) {
+                String presentId = headers.get(key(StrictCall.ID_HEADER));
+                Map<String, String> own = allowed == null ? Headers.writeCall(scope, method.isSafe(), presentId)
+                        : Headers.writeStrict(scope, method.isSafe(), presentId);
                 if (scope.xid != null) {
                     Headers.NAMES.forEach(name -> headers.discardAll(key(name)));
                 }
@@ -62,6 +77,7 @@ public final class XidClientInterceptor implements ClientInterceptor {
                     return;
                 }
                 var strict = new StrictCall(scope, method.getFullMethodName(), method.isSafe());
+                strict.sending(own);
                 try {
                     super.start(ending(strict, method.isSafe(), listener), headers);
                 } catch (RuntimeException error) {
@@ -87,7 +103,7 @@ public final class XidClientInterceptor implements ClientInterceptor {
     private <R> ClientCall.Listener<R> ending(StrictCall call, boolean isSafeMethod, ClientCall.Listener<R> listener) {
         return closing(listener, (received, headers) -> {
             call.noteWritten(isSafeMethod, !received.isOk(), headers.apply(Headers.WRITTEN));
-            String refusal = received.isOk() ? call.confirm(headers.apply(Headers.JOINED)) : null;
+            String refusal = received.isOk() ? call.confirm(headers) : null;
             Status status = refusal == null ? received : Status.ABORTED.withDescription(refusal);
             boolean isRollbackOnly = !headers.apply(StrictCall.ROLLBACK_ONLY_HEADER).isEmpty();
             if (!isRollbackOnly && (status.isOk() || allowed.contains(status.getCode()))) {

@@ -35,6 +35,7 @@ public final class XidDataSource implements DataSource, Closeable {
 
     /** Wraps a data source for a framework's integration, such as the Spring Boot starter. */
     public XidDataSource(DataSource source, Container container) {
+        Safety.requireKnownLevel();
         // Two wrappers with different containers would tell the proxy different things.
         this.source = source instanceof XidDataSource wrapper ? wrapper.source : Objects.requireNonNull(source);
         this.container = container;

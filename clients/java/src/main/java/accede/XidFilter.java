@@ -22,18 +22,20 @@ import java.util.Objects;
  * <p>Under an XID it holds the response until the application is done, and replaces a success by 424 if the request's
  * work is not all in the transaction. A stream of events, or a body over 1 MiB, is released early, and later writes
  * are refused. A request that writes, and then throws or responds with a 5xx, 408 or 429, rolls the transaction back.
+ * A request that repeats a call which may have written gets 424, and does not reach the application.
  *
  * <p>For asynchronous requests, register it with async support and for the dispatcher types REQUEST and ASYNC. Tasks
  * passed to {@link AsyncContext#start} run in the transaction of the thread that passes them.
  */
 public final class XidFilter implements Filter {
     private static final String EXCHANGE = Exchange.class.getName();
+    private static final FilterChain NO_HANDLER = (request, response) -> { };
 
     private final Admission admission;
 
     /** Creates a filter that also accepts requests without an XID. */
     public XidFilter() {
-        this(Admission.ANY);
+        this(new Admission(false));
     }
 
     private XidFilter(Admission admission) {
@@ -42,12 +44,17 @@ public final class XidFilter implements Filter {
 
     /** Returns a filter that refuses a request without an XID, unless its method is GET, HEAD, OPTIONS or TRACE. */
     public static XidFilter strict() {
-        return new XidFilter(Admission.STRICT);
+        return new XidFilter(new Admission(true));
     }
 
     /** Returns a copy that runs a request without an XID as in {@link XidContext#local(Work)}. */
     public XidFilter localByDefault() {
-        return new XidFilter(admission.localByDefault());
+        return localByDefault(true);
+    }
+
+    /** Returns a copy with that option on or off. It defaults to on only at the {@link Safety} level. */
+    public XidFilter localByDefault(boolean isOn) {
+        return new XidFilter(admission.localByDefault(isOn));
     }
 
     /** Returns a copy that asks this client for outcomes and rollbacks, instead of the environment's. */
@@ -85,7 +92,9 @@ public final class XidFilter implements Filter {
         if (scope.xid != null) {
             var exchange = new Exchange(scope, http, (HttpServletResponse) response);
             request.setAttribute(EXCHANGE, exchange);
-            exchange.dispatch(AsyncRequest.wrap(http, exchange), exchange.response, chain);
+            // Without the handler, the response is that of any request that is rollback-only.
+            boolean mayRun = Headers.SAFE_METHODS.contains(http.getMethod()) || exchange.permit.take();
+            exchange.dispatch(AsyncRequest.wrap(http, exchange), exchange.response, mayRun ? chain : NO_HANDLER);
             return;
         }
         filterIn(scope, AsyncRequest.wrap(http, null), response, chain);

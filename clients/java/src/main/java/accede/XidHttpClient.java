@@ -33,16 +33,27 @@ public final class XidHttpClient extends HttpClient {
     private final Set<Integer> allowed;
 
     /**
-     * Wraps a client, and leaves failures to the caller, unless the called service is rollback-only. On Java 21 or
-     * later, close that client, not the wrapper.
+     * Wraps a client, which is {@link #strict} at the {@link Safety} level, and otherwise {@link #lenient}. On Java 21
+     * or later, close that client, not the wrapper.
      */
     public XidHttpClient(HttpClient client) {
-        this(client, null);
+        this(client, Safety.isOn() ? Set.of() : null);
+    }
+
+    /** Wraps a client so that it is {@link #strict}, and allows these statuses. */
+    public XidHttpClient(HttpClient client, int... allowed) {
+        this(client, Arrays.stream(allowed).boxed().collect(Collectors.toUnmodifiableSet()));
     }
 
     private XidHttpClient(HttpClient client, Set<Integer> allowed) {
+        Safety.requireKnownLevel();
         this.client = Objects.requireNonNull(client);
         this.allowed = allowed;
+    }
+
+    /** Wraps a client, and leaves failures to the caller, unless the called service is rollback-only. */
+    public static XidHttpClient lenient(HttpClient client) {
+        return new XidHttpClient(client, (Set<Integer>) null);
     }
 
     /**
@@ -50,15 +61,22 @@ public final class XidHttpClient extends HttpClient {
      * after an error, a timeout or a cancellation. The caller still gets the response or the exception.
      */
     public static XidHttpClient strict(HttpClient client, int... allowed) {
-        return new XidHttpClient(client, Arrays.stream(allowed).boxed().collect(Collectors.toUnmodifiableSet()));
+        return new XidHttpClient(client, allowed);
     }
 
-    private HttpRequest withXid(HttpRequest request) {
-        Map<String, String> own = allowed == null ? XidContext.outgoingHeaders() : StrictCall.headers(request.method());
+    /** The call is null unless it {@link #isWatched}. */
+    private HttpRequest withXid(HttpRequest request, StrictCall call) {
+        boolean isSafe = Headers.SAFE_METHODS.contains(request.method());
+        String presentId = request.headers().firstValue(StrictCall.ID_HEADER).orElse(null);
+        Map<String, String> own = allowed == null ? Headers.writeCall(XidContext.awaitScope(), isSafe, presentId)
+                : StrictCall.headers(request.method(), presentId);
+        if (call != null) {
+            call.sending(own);
+        }
         if (own.isEmpty()) {
             return request;
         }
-        if (allowed == null && !Headers.SAFE_METHODS.contains(request.method())) {
+        if (allowed == null && !isSafe) {
             Effects.noteLenientCall(XidContext.scope());
         }
         boolean hasXid = own.containsKey(Xid.HEADER);
@@ -110,11 +128,11 @@ public final class XidHttpClient extends HttpClient {
     @Override
     public <T> HttpResponse<T> send(HttpRequest request, BodyHandler<T> body) throws IOException, InterruptedException {
         if (!isWatched()) {
-            return client.send(withXid(request), heedingHeaders(request, body));
+            return client.send(withXid(request, null), heedingHeaders(request, body));
         }
         var call = StrictCall.begin(request.method(), request.uri());
         try {
-            HttpResponse<T> response = client.send(withXid(request), WatchedBody.of(body, call));
+            HttpResponse<T> response = client.send(withXid(request, call), WatchedBody.of(body, call));
             end(call, request, response);
             return response;
         } catch (Throwable error) {
@@ -136,11 +154,12 @@ public final class XidHttpClient extends HttpClient {
             return ready.thenComposeAsync(none -> sendAsync(request, body, pushes), XidContext.pinned(Runnable::run));
         }
         if (!isWatched()) {
-            return client.sendAsync(withXid(request), heedingHeaders(request, body), pushes);
+            return client.sendAsync(withXid(request, null), heedingHeaders(request, body), pushes);
         }
         var call = StrictCall.begin(request.method(), request.uri());
         try {
-            var result = client.sendAsync(withXid(request), WatchedBody.of(body, call), pushes).thenApply(response -> {
+            HttpRequest sent = withXid(request, call);
+            var result = client.sendAsync(sent, WatchedBody.of(body, call), pushes).thenApply(response -> {
                 end(call, request, response);
                 return response;
             });

@@ -1,25 +1,35 @@
 package accede;
 
+import io.grpc.Context;
 import io.grpc.Metadata;
 import io.grpc.ServerCall;
 import io.grpc.ServerCallHandler;
 import io.grpc.ServerInterceptor;
 import io.grpc.Status;
+import java.lang.System.Logger.Level;
 import java.util.ArrayList;
 import java.util.List;
 import java.util.Objects;
-import java.util.function.Consumer;
+import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.Executor;
+import java.util.concurrent.Executors;
+import java.util.concurrent.atomic.AtomicReference;
 
 /**
  * Runs each gRPC call in the transaction that its metadata name, or in none. Under an XID it holds the status until the
- * handler has returned, and replaces OK by ABORTED if the call's work is not all in the transaction.
+ * handler has returned, and replaces OK by ABORTED if the call's work is not all in the transaction. A repeat of a call
+ * that may have written gets ABORTED, and does not reach the handler.
  */
 public final class XidServerInterceptor implements ServerInterceptor {
+    private static final System.Logger LOG = System.getLogger(XidServerInterceptor.class.getName());
+    private static final Executor WORKERS =
+            Executors.newCachedThreadPool(task -> OutcomePoller.daemon(task, "accede-grpc"));
+
     private final Admission admission;
 
     /** Creates an interceptor that also accepts calls without an XID. */
     public XidServerInterceptor() {
-        this(Admission.ANY);
+        this(new Admission(false));
     }
 
     private XidServerInterceptor(Admission admission) {
@@ -28,12 +38,17 @@ public final class XidServerInterceptor implements ServerInterceptor {
 
     /** Returns an interceptor that refuses a call without an XID, unless its method declares no side effects. */
     public static XidServerInterceptor strict() {
-        return new XidServerInterceptor(Admission.STRICT);
+        return new XidServerInterceptor(new Admission(true));
     }
 
     /** Returns a copy that runs a call without an XID as in {@link XidContext#local(Work)}. */
     public XidServerInterceptor localByDefault() {
-        return new XidServerInterceptor(admission.localByDefault());
+        return localByDefault(true);
+    }
+
+    /** Returns a copy with that option on or off. It defaults to on only at the {@link Safety} level. */
+    public XidServerInterceptor localByDefault(boolean isOn) {
+        return new XidServerInterceptor(admission.localByDefault(isOn));
     }
 
     /** Returns a copy that asks this client for outcomes and rollbacks, instead of the environment's. */
@@ -44,6 +59,11 @@ public final class XidServerInterceptor implements ServerInterceptor {
     @Override
     public <Q, R> ServerCall.Listener<Q> interceptCall(
             ServerCall<Q, R> call, Metadata headers, ServerCallHandler<Q, R> next) {
+        HeldCall<?, ?> outer = call.getAttributes().get(HeldCall.WITH_PERMIT);
+        if (outer != null) {
+            // With a scope of its own, the call's writes would be hidden from the interceptor that has the permit.
+            return new Listener<Q>(outer::runPart, outer::runPart).start(() -> next.startCall(call, headers));
+        }
         Scope scope;
         try {
             scope = admission.admit(name -> values(headers, name), call.getMethodDescriptor().isSafe(), false);
@@ -52,14 +72,38 @@ public final class XidServerInterceptor implements ServerInterceptor {
             return new ServerCall.Listener<>() { };
         }
         if (scope.xid == null) {
-            var listener = new Listener<Q>(scope, part -> XidContext.in(scope, () -> {
+            Executor inScope = part -> XidContext.in(scope, () -> {
                 part.run();
                 return null;
-            }), () -> { });
-            return listener.start(() -> next.startCall(call, headers));
+            });
+            return new Listener<Q>(inScope, last -> {
+                try {
+                    inScope.execute(last);
+                } finally {
+                    scope.endRequest();
+                }
+            }).start(() -> next.startCall(call, headers));
         }
         var held = new HeldCall<>(scope, call);
-        return new Listener<Q>(scope, held::runPart, held::finishScope).start(() -> next.startCall(held, headers));
+        Executor threads = scope.callId != null && LateWork.isOnEventLoop() ? offEventLoop(call) : Runnable::run;
+        return new Listener<Q>(part -> threads.execute(() -> held.runPart(part)),
+                last -> threads.execute(() -> held.runLastPart(last)))
+                .start(() -> held.takePermit() ? next.startCall(held, headers) : new ServerCall.Listener<>() { });
+    }
+
+    /** Runs the callbacks of one call in their order on other threads, because the first waits for the permit. */
+    private static Executor offEventLoop(ServerCall<?, ?> call) {
+        Executor workers = Context.current().fixedContextExecutor(WORKERS);
+        var latest = new AtomicReference<CompletableFuture<?>>(CompletableFuture.completedFuture(null));
+        return callback -> latest.set(latest.get().whenCompleteAsync((none, earlier) -> {
+            try {
+                callback.run();
+            } catch (Throwable error) {
+                // As gRPC does on its own threads.
+                LOG.log(Level.ERROR, call.getMethodDescriptor().getFullMethodName() + " failed", error);
+                call.close(Status.UNKNOWN, new Metadata());
+            }
+        }, workers));
     }
 
     static List<String> values(Metadata headers, String name) {
@@ -71,55 +115,44 @@ public final class XidServerInterceptor implements ServerInterceptor {
 
     /** Runs each callback in the call's scope, since gRPC may give each another thread. */
     private static final class Listener<Q> extends ServerCall.Listener<Q> {
-        private final Scope scope;
-        private final Consumer<Runnable> inScope;
-        private final Runnable finishScope;
+        private final Executor inScope;
+        private final Executor atEnd;
+        /** A callback must read this only when it runs, which may be after it was passed to another thread. */
         private ServerCall.Listener<Q> handler = new ServerCall.Listener<>() { };
 
-        Listener(Scope scope, Consumer<Runnable> inScope, Runnable finishScope) {
-            this.scope = scope;
+        Listener(Executor inScope, Executor atEnd) {
             this.inScope = inScope;
-            this.finishScope = finishScope;
+            this.atEnd = atEnd;
         }
 
         Listener<Q> start(Work<ServerCall.Listener<Q>, RuntimeException> create) {
-            inScope.accept(() -> handler = create.run());
+            inScope.execute(() -> handler = create.run());
             return this;
         }
 
         @Override
         public void onMessage(Q message) {
-            inScope.accept(() -> handler.onMessage(message));
+            inScope.execute(() -> handler.onMessage(message));
         }
 
         @Override
         public void onHalfClose() {
-            inScope.accept(handler::onHalfClose);
+            inScope.execute(() -> handler.onHalfClose());
         }
 
         @Override
         public void onReady() {
-            inScope.accept(handler::onReady);
+            inScope.execute(() -> handler.onReady());
         }
 
         @Override
         public void onCancel() {
-            end(handler::onCancel);
+            atEnd.execute(() -> handler.onCancel());
         }
 
         @Override
         public void onComplete() {
-            end(handler::onComplete);
-        }
-
-        private void end(Runnable lastCallback) {
-            try {
-                // The client or an outer interceptor may have closed the call.
-                finishScope.run();
-                inScope.accept(lastCallback);
-            } finally {
-                scope.endRequest();
-            }
+            atEnd.execute(() -> handler.onComplete());
         }
     }
 }

@@ -137,7 +137,7 @@ public final class AccedeAutoConfiguration {
         FilterRegistrationBean<XidFilter> accedeFilter(Accede accede, Environment environment) {
             var settings = AccedeProperties.of(environment);
             XidFilter filter = (settings.strict() ? XidFilter.strict() : new XidFilter()).client(accede);
-            var bean = new FilterRegistrationBean<>(settings.localByDefault() ? filter.localByDefault() : filter);
+            var bean = new FilterRegistrationBean<>(filter.localByDefault(settings.localByDefault()));
             bean.setDispatcherTypes(DispatcherType.REQUEST, DispatcherType.ASYNC, DispatcherType.ERROR);
             bean.setOrder(ORDER);
             return bean;

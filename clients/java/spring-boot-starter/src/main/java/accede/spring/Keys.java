@@ -1,6 +1,7 @@
 package accede.spring;
 
 import accede.Key;
+import accede.Safety;
 import java.lang.reflect.Method;
 import java.util.Arrays;
 import java.util.Map;
@@ -79,6 +80,10 @@ final class Keys {
         if (primary == null && beans.getBeanNamesForType(DataSource.class).length > 0) {
             throw MethodChecks.refusal(method, "has an idempotency key, but no data source is the primary one; name"
                     + " the one for its result with the attribute database");
+        }
+        if (primary == null && Safety.isOn()) {
+            throw MethodChecks.refusal(method, "has an idempotency key but no database, so a late duplicate would run"
+                    + " again; add a data source, or accept that with database = GlobalTransaction.NO_DATABASE");
         }
         return primary;
     }

@@ -2,6 +2,7 @@ package accede.spring;
 
 import accede.Checks;
 import accede.StrictCall;
+import accede.Xid;
 import accede.XidContext;
 import feign.Capability;
 import feign.Client;
@@ -42,18 +43,18 @@ public final class StrictCapability implements Capability {
     @Override
     public Client enrich(Client client) {
         return (request, options) -> {
+            String method = request.httpMethod().name();
             Attempt attempt = LAST.get();
             if (attempt == null) {
-                return client.execute(withXid(request), options);
+                return client.execute(with(request, StrictCall.headers(method)), options);
             }
             attempt.checkRepeat();
-            String method = request.httpMethod().name();
             attempt.request = request;
             attempt.status = 0;
             attempt.mayHaveWritten = StrictCall.mayHaveWritten(method, name -> null);
             Response response;
             try {
-                response = client.execute(withXid(request), options);
+                response = client.execute(with(request, attempt.headers(method)), options);
             } catch (IOException error) {
                 attempt.mayHaveWritten &= !isFailureToConnect(error);
                 attempt.call.unanswered(attempt.mayHaveWritten);
@@ -97,10 +98,13 @@ public final class StrictCapability implements Capability {
                 .build();
     }
 
-    private static Request withXid(Request request) {
+    private static Request with(Request request, Map<String, String> own) {
         var headers = new TreeMap<String, Collection<String>>(String.CASE_INSENSITIVE_ORDER);
         headers.putAll(request.headers());
-        StrictCall.headers(request.httpMethod().name()).forEach((name, value) -> headers.put(name, List.of(value)));
+        if (own.containsKey(Xid.HEADER)) {
+            headers.remove(StrictCall.ID_HEADER);
+        }
+        own.forEach((name, value) -> headers.put(name, List.of(value)));
         return Request.create(request.httpMethod(), request.url(), headers, request.body(), request.charset(),
                 request.requestTemplate());
     }
@@ -153,6 +157,8 @@ public final class StrictCapability implements Capability {
     /** The latest request of a call, and its status or 0. */
     private static final class Attempt {
         private final StrictCall call;
+        /** Null until a request has had one. The attempts of a {@code Retryer} repeat it. */
+        private String id;
         private Request request;
         private int status;
         private boolean isRollbackOnly;
@@ -161,6 +167,13 @@ public final class StrictCapability implements Capability {
 
         Attempt(StrictCall call) {
             this.call = call;
+        }
+
+        Map<String, String> headers(String method) {
+            Map<String, String> own = StrictCall.headers(method, id);
+            id = own.get(StrictCall.ID_HEADER);
+            call.sending(own);
+            return own;
         }
 
         void checkRepeat() {

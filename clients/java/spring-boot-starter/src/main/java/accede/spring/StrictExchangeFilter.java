@@ -3,7 +3,7 @@ package accede.spring;
 import accede.StrictCall;
 import accede.XidContext;
 import java.util.Arrays;
-import java.util.Map;
+import java.util.HashMap;
 import java.util.Set;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.atomic.AtomicBoolean;
@@ -55,12 +55,14 @@ final class StrictExchangeFilter implements ExchangeFilterFunction {
     }
 
     private Mono<ClientResponse> exchange(ClientRequest request, ExchangeFunction next) {
-        Map<String, String> own = StrictCall.headers(request.method().name());
-        ClientRequest sent = ClientRequest.from(request).headers(headers -> own.forEach(headers::set)).build();
+        var own = new HashMap<String, String>();
+        ClientRequest sent = ClientRequest.from(request)
+                .headers(headers -> own.putAll(StrictInterceptor.addXid(request.method().name(), headers))).build();
         if (XidContext.current().isEmpty()) {
             return next.exchange(sent);
         }
         var call = StrictCall.begin(request.method().name(), request.url());
+        call.sending(own);
         var hasResponded = new AtomicBoolean();
         return Mono.defer(() -> next.exchange(sent))
                 .flatMap(response -> {

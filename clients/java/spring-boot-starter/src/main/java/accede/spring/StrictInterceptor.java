@@ -1,10 +1,13 @@
 package accede.spring;
 
 import accede.StrictCall;
+import accede.Xid;
 import accede.XidContext;
 import java.io.IOException;
 import java.io.InputStream;
+import java.util.ArrayList;
 import java.util.Arrays;
+import java.util.Map;
 import java.util.Set;
 import java.util.stream.Collectors;
 import org.springframework.core.Ordered;
@@ -40,11 +43,13 @@ public final class StrictInterceptor implements ClientHttpRequestInterceptor, Or
             throws IOException {
         // With two of these on a client, the later one is the application's own, so its statuses count.
         if (XidContext.current().isEmpty() || request.getAttributes().put(ALLOWED, allowed) != null) {
-            return send(request, body, execution);
+            addXid(request.getMethod().name(), request.getHeaders());
+            return execution.execute(request, body);
         }
         var call = StrictCall.begin(request.getMethod().name(), request.getURI());
         try {
-            ClientHttpResponse response = send(request, body, execution);
+            call.sending(addXid(request.getMethod().name(), request.getHeaders()));
+            ClientHttpResponse response = execution.execute(request, body);
             int status = response.getStatusCode().value();
             try {
                 call.check(request.getMethod().name(), status,
@@ -65,10 +70,16 @@ public final class StrictInterceptor implements ClientHttpRequestInterceptor, Or
         }
     }
 
-    private static ClientHttpResponse send(HttpRequest request, byte[] body, ClientHttpRequestExecution execution)
-            throws IOException {
-        StrictCall.headers(request.getMethod().name()).forEach(request.getHeaders()::set);
-        return execution.execute(request, body);
+    /** Returns the headers that it has set. */
+    static Map<String, String> addXid(String method, HttpHeaders headers) {
+        String presentId = headers.getFirst(StrictCall.ID_HEADER);
+        Map<String, String> own = StrictCall.headers(method, presentId);
+        if (presentId != null && own.containsKey(Xid.HEADER)) {
+            // Spring 6 and 7 have no signature of remove in common.
+            headers.put(StrictCall.ID_HEADER, new ArrayList<>());
+        }
+        own.forEach(headers::set);
+        return own;
     }
 
     @SuppressWarnings("unchecked")

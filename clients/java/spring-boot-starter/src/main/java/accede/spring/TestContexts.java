@@ -27,7 +27,7 @@ final class TestContexts implements ContextCustomizerFactory {
         public void customizeContext(ConfigurableApplicationContext context, MergedContextConfiguration merged) {
             var env = AccedeEnv.start(database, mode);
             var environment = context.getEnvironment();
-            // The application's parameters stay, so that accede.xid=required applies as in production.
+            // The application's parameters stay, so that accede.xid in the URL applies as in production.
             String own = environment.resolvePlaceholders("${spring.datasource.url:}");
             String parameters = own.replaceFirst("^jdbc:(postgresql|mysql|mariadb):[^?]*\\?|.*", "");
             String url = env.jdbcUrl().replaceFirst("\\?", parameters.isEmpty() ? "?"
