@@ -22,7 +22,7 @@ import java.util.Objects;
 import java.util.concurrent.Executors;
 import javax.sql.DataSource;
 
-/** The checkout's routes and settings. */
+/** The checkout's routes and settings. Run it with {@code ACCEDE_SAFETY=1}. */
 final class Server {
     static final ObjectMapper JSON = new ObjectMapper();
 
@@ -70,7 +70,7 @@ final class Server {
         String[] login = url.getUserInfo().split(":", 2);
         var pool = new HikariDataSource();
         pool.setJdbcUrl("jdbc:postgresql://" + url.getHost() + ":" + url.getPort() + url.getPath()
-                + "?options=-c%20accede.xid%3Drequired" + (url.getRawQuery() == null ? "" : "&" + url.getRawQuery()));
+                + (url.getRawQuery() == null ? "" : "?" + url.getRawQuery()));
         pool.setUsername(login[0]);
         pool.setPassword(login.length > 1 ? login[1] : null);
         pool.setMinimumIdle(1);

@@ -14,14 +14,16 @@ import java.time.Duration;
 import java.util.Map;
 import javax.sql.DataSource;
 
-/** The booking service: books a room and charges the wallet service, in one global transaction. */
+/**
+ * The booking service: books a room and charges the wallet service, in one global transaction. Run it with
+ * {@code ACCEDE_SAFETY=1}.
+ */
 public final class Booking {
     /** The address is that of {@code accede proxy}. */
-    private static final DataSource POOL =
-            Database.open("postgres://postgres@127.0.0.1:6544/booking?options=-c%20accede.xid%3Drequired");
+    private static final DataSource POOL = Database.open("postgres://postgres@127.0.0.1:6544/booking");
     private static final String WALLET = "http://127.0.0.1:8081";
     private static final Accede ACCEDE = Accede.fromEnvironment();
-    private static final HttpClient CLIENT = XidHttpClient.strict(HttpClient.newHttpClient());
+    private static final HttpClient CLIENT = new XidHttpClient(HttpClient.newHttpClient());
     private static final ObjectMapper JSON = new ObjectMapper();
 
     /** The body of POST /book. The transaction stays open for {@code seconds} after the payment. */
