@@ -122,7 +122,7 @@ def test_a_pool_whose_url_says_local_returns_to_that(level, url, direct_url, mod
 
     prefix = unique()
     # Held sessions run as the role in the proxy's URL.
-    with own_proxy(direct_url.replace("postgres@", "app@"), "--mode", mode) as port:
+    with own_proxy(direct_url.replace("postgres@", "app:secret@"), "--mode", mode) as port:
         if url == MYSQL_URL:
             plain = sa.make_url(url).set(drivername="mysql+pymysql", port=port)
             local = plain.set(username=f"{plain.username}~local")

@@ -16,6 +16,7 @@ from django.db.backends.base.base import BaseDatabaseWrapper
 from django.db.backends.signals import connection_created
 
 from .._action_handlers import handler_contexts
+from .._blocks import local
 from .._checks import has_level
 from .._databases import discoveries, note_connection, note_database
 from .._dbapi import ending, hook_all_cursors
@@ -46,6 +47,8 @@ class AccedeConfig(AppConfig):
         defer_on_commit()
         notice_silent_rollbacks()
         _delay_late_connections()
+        if has_level():
+            _migrate_in_local()
         # Django raises this if neither driver for PostgreSQL is installed.
         with suppress(ImproperlyConfigured):
             _hook_postgresql_backend()
@@ -74,6 +77,15 @@ def _note_databases() -> None:
 def _discover_default() -> None:
     if is_database(DEFAULT_DB_ALIAS):
         note_database(DEFAULT_DB_ALIAS)
+
+
+@functools.cache
+def _migrate_in_local() -> None:
+    """The proxy would run a migration's DDL, and then refuse the row that records it."""
+    from django.core.management.commands import migrate
+
+    command: Any = migrate.Command
+    command.handle = local(command.handle)
 
 
 @functools.cache
