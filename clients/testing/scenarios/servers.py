@@ -166,7 +166,9 @@ class Servers:
 
     def _environment(self, settings: Mapping[str, str]) -> dict[str, str]:
         common = {"ACCEDE_COORDINATOR": ",".join(self.coordinators)}
-        checks = {"ACCEDE_SAFETY": "1"} if self.checks == "level" else {"ACCEDE_CHECKS": self.checks}
+        checks = (
+            {"ACCEDE_SAFETY": "1"} if self.checks == "level" else {"ACCEDE_CHECKS": self.checks}
+        )
         return {**os.environ, **common, **checks, **settings}
 
     def _start(

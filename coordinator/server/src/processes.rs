@@ -58,8 +58,6 @@ struct Identity {
 
 struct Contact {
     latest: Instant,
-    /// The process's age at that time.
-    uptime: Duration,
     sessions: u32,
     unmarked_writes: u64,
 }
@@ -161,18 +159,17 @@ impl Processes {
         if description.identity.group.kind == "command" {
             return;
         }
-        let (processes, now) = (&mut self.0.lock().processes, clock::now());
-        if processes.len() >= MAX_PROCESSES && !processes.contains_key(&description.identity) {
-            let idle = processes.iter().filter(|(_, it)| it.sessions == 0);
-            let Some((oldest, _)) = idle.min_by_key(|(_, it)| it.latest) else {
+        let (mut known, now) = (self.0.lock(), clock::now());
+        if !known.processes.contains_key(&description.identity) {
+            known.make_room(&description, now);
+            if known.processes.len() >= MAX_PROCESSES {
                 return;
-            };
-            processes.remove(&oldest.clone());
+            }
         }
+        let processes = &mut known.processes;
         let earlier = processes.get(&description.identity);
         let contact = Contact {
             latest: now,
-            uptime: description.uptime,
             sessions: sessions + earlier.map_or(0, |it| it.sessions),
             unmarked_writes: description.unmarked_writes,
         };
@@ -199,27 +196,46 @@ impl Processes {
     }
 }
 
+impl Identity {
+    /// In containers, processes of the same name on other hosts are often other services.
+    fn namesakes(&self) -> [&str; 3] {
+        [&self.group.library, &self.group.name, &self.host]
+    }
+}
+
+// A package does not say when it stops. If one is forgotten too early, its next call lists it again.
 impl Known {
-    /// A package does not say when it stops. It counts as replaced if a namesake on its host has started
-    /// since its last call, or has called for some minutes while it has not. In containers, namesakes on
-    /// other hosts are often other services.
+    /// A new process replaces one namesake that has not called since it started.
+    fn make_room(&mut self, new: &Description, now: Instant) {
+        let idle = || self.processes.iter().filter(|(_, it)| it.sessions == 0);
+        let replaced = idle()
+            .filter(|(old, _)| old.namesakes() == new.identity.namesakes())
+            .filter(|(old, it)| !old.group.version.is_empty() && now - it.latest > new.uptime)
+            .min_by_key(|(old, it)| (old.group.safety != new.identity.group.safety, it.latest));
+        let is_full = self.processes.len() >= MAX_PROCESSES;
+        let oldest = || idle().min_by_key(|(_, it)| it.latest).filter(|_| is_full);
+        if let Some(gone) = replaced.or_else(oldest).map(|(old, _)| old.clone()) {
+            self.processes.remove(&gone);
+        }
+    }
+
     fn forget_silent(&mut self, now: Instant) {
-        let name = |it: &Identity| [&it.group.library, &it.group.name, &it.host].map(String::clone);
-        let mut replaced_after = BTreeMap::new();
+        let mut latest_calls = BTreeMap::new();
         for (identity, contact) in &self.processes {
-            let silence = (now - contact.latest).saturating_add(contact.uptime.min(REPLICA_KEPT));
-            let shortest = replaced_after.entry(name(identity)).or_insert(PROCESS_KEPT);
-            *shortest = silence.min(*shortest);
+            let key = identity.namesakes().map(str::to_owned);
+            let latest = latest_calls.entry(key).or_insert(contact.latest);
+            *latest = contact.latest.max(*latest);
         }
         self.processes.retain(|identity, contact| {
             let kept = match identity.group.kind.as_str() {
-                SERVICE => replaced_after[&name(identity)],
+                _ if identity.group.version.is_empty() => REPLICA_KEPT,
+                SERVICE => PROCESS_KEPT,
                 _ => SIGHTING_KEPT,
             };
-            // Without the header there is no uptime, and so nothing to go by.
-            let is_anonymous = identity.group.version.is_empty();
-            let kept = if is_anonymous { REPLICA_KEPT } else { kept };
-            contact.sessions > 0 || now - contact.latest <= kept
+            let of_namesakes = latest_calls[&identity.namesakes().map(str::to_owned)];
+            let is_silent =
+                now > contact.latest + kept || of_namesakes > contact.latest + REPLICA_KEPT;
+            contact.sessions > 0 || !is_silent
         });
         self.replication
             .retain(|_, (_, at)| now < *at + SIGHTING_KEPT);
@@ -286,6 +302,18 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
+    async fn restarts_of_one_replica_do_not_hide_the_other() {
+        let processes = Processes::default();
+        call(&processes, "pid=1&safety=0");
+        call(&processes, "pid=2&safety=0");
+        for pid in [3, 4] {
+            advance(Duration::from_secs(10)).await;
+            call(&processes, &format!("pid={pid}&safety=1&uptime_ms=1000"));
+            assert_eq!(levels(&processes), [(0, 1), (1, 1)]);
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
     async fn namesake_on_another_host_replaces_nothing() {
         let processes = Processes::default();
         call(&processes, "host=orders&safety=0");
@@ -306,9 +334,17 @@ mod tests {
             },
             "agent",
         );
-        for pid in 0..MAX_PROCESSES + 5 {
-            call(&processes, &format!("pid={pid}"));
+        for pid in 1..MAX_PROCESSES {
+            let form = format!("library=python&version=1&name=shop&pid={pid}");
+            let contact = Contact {
+                latest: clock::now(),
+                sessions: 0,
+                unmarked_writes: 0,
+            };
+            let identity = Description::read(form.as_bytes()).identity;
+            processes.0.lock().processes.insert(identity, contact);
         }
+        call(&processes, "pid=0");
         let others = u32::try_from(MAX_PROCESSES - 1).expect("small");
         assert_eq!(levels(&processes), [(1, 1), (0, others)]);
         advance(PROCESS_KEPT * 2).await;

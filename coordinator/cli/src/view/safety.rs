@@ -41,7 +41,7 @@ impl SafetyView {
         parts.push(match (self.0.processes.len(), remedies.len()) {
             (0, _) => "No process has contacted this leader yet.".to_owned(),
             (_, 0) => "All of these have the safety level. A service is listed only once it has \
-                       taken part in a global transaction."
+                       begun a transaction, or got a call from a service at the level."
                 .to_owned(),
             _ => remedies.join("\n"),
         });

@@ -50,18 +50,23 @@ fn protection(list: &ProcessList) -> Markup {
         "#Last seen",
     ];
     let processes = list.processes.iter();
-    let rows = (processes.clone()).map(|group| safety::row(group).map(|cell| user(&cell)));
+    let rows = processes.clone().map(|group| {
+        safety::row(group).map(|cell| match cell.as_str() {
+            "off" => html! { span.st.stuck { "off" } },
+            text => user(text),
+        })
+    });
     let databases = list
         .databases
         .iter()
         .map(|it| [resource(&it.resource), html! { (safety::replication(it)) }]);
     html! {
-        section #safety.most {
+        section #safety {
             h2 { "Safety" }
             (table(columns, rows, "No process has contacted this leader yet."))
             @for remedy in processes.filter_map(safety::remedy) { p { (user(&remedy)) } }
         }
-        section #replication.rest {
+        section #replication {
             h2 { "Replication" }
             (table(["Database", "Replication"], databases, "No agent has reported a database server."))
         }

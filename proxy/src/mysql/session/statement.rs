@@ -189,9 +189,9 @@ impl Session<'_> {
         }
         if requires && kinds.iter().any(Kind::writes_rows) {
             return Err(Error::unsupported(
-                "this write has no XID, but the proxy runs with --require-transaction; pass the \
-                 XID on to this service, or SET accede.xid = 'local' for work outside global \
-                 transactions",
+                "this write has no XID, but the proxy runs with ACCEDE_SAFETY=1 or \
+                 --require-transaction; pass the XID on to this service. For work outside global \
+                 transactions, SET accede.xid = 'local', or connect as USER~local",
             )
             .into());
         }

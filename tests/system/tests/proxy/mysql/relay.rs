@@ -171,7 +171,10 @@ async fn stopping_proxy_closes_idle_clients_and_lets_a_branch_commit() -> Result
     let is_about_load = |line: &str| line.contains("sqlx::") && line.contains("threshold");
     let log = f.proxy.process.output();
     let mut warnings = log.lines().filter(|line| line.contains("WARN"));
-    assert!(warnings.all(is_about_load), "{log}");
+    assert!(
+        warnings.all(|line| is_about_load(line) || line.contains("without ACCEDE_SAFETY")),
+        "{log}"
+    );
     Ok(())
 }
 
