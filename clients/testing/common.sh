@@ -18,8 +18,10 @@ scram_iterations() {
 is_released() { [ -n "${ACCEDE_TEST_FAILURES:-}" ]; }
 
 # Prints the names of the failed tests in the output of play, go test, pytest, node --test or JUnit.
+# The names of JUnit's parameterized tests may have a URL, whose port varies between runs.
 failed_tests() {
-    sed -nE -e '/^FAILED tests\//s/ - .*//' -e 's/^(FAILED|ERROR) (tests\/.*)/\2/p' -e 's/^FAILED (.*)/\1/p' \
+    sed -nE -e '/^  JUnit Jupiter:/s/(127\.0\.0\.1):[0-9]+/\1:PORT/g' \
+        -e '/^FAILED tests\//s/ - .*//' -e 's/^(FAILED|ERROR) (tests\/.*)/\2/p' -e 's/^FAILED (.*)/\1/p' \
         -e 's/^--- FAIL: ([^ ]+).*/\1/p' -e 's/^ *✖ (.*) \([0-9.]+ms\).*/\1/p' -e 's/^  JUnit Jupiter:(.*)/\1/p' "$1"
 }
 
