@@ -5,7 +5,7 @@
 #   docker compose exec coordinator /accede tx list
 #   docker compose down --volumes
 #
-# Services connect to postgres://app:app@127.0.0.1:6543/app, and run with ACCEDE_SAFETY=1. For migrations and
+# Services connect to postgres://app:app@127.0.0.1:6543/app. Run them with ACCEDE_SAFETY=1. For migrations and
 # psql, add ?options=-c%20accede.xid%3Dlocal. The console is at http://127.0.0.1:7700/console.
 # For actions and messages, give the coordinator the settings saga_callbacks and callback_credentials.
 name: accede
