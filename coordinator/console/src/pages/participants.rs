@@ -41,20 +41,21 @@ pub(super) async fn page(visit: &Visit) -> PageResult {
 fn protection(list: &ProcessList) -> Markup {
     let columns = [
         "Process",
-        "Kind",
         "Version",
-        "Mode",
         "Safety",
         "#Unmarked writes",
-        "Hosts",
         "#Last seen",
     ];
     let processes = list.processes.iter();
     let rows = processes.clone().map(|group| {
-        safety::row(group).map(|cell| match cell.as_str() {
-            "off" => html! { span.st.stuck { "off" } },
-            text => user(text),
-        })
+        let [name, kind, version, _, level, unmarked, hosts, seen] = safety::row(group);
+        [
+            html! { (user(&name)) div.soft { (user(&kind)) ", " (user(&hosts)) } },
+            html! { (user(&version)) div.soft { (user(&group.mode)) } },
+            html! { @if group.safety == 0 { span.st.stuck { (level) } } @else { (level) } },
+            html! { (unmarked) },
+            html! { (seen) },
+        ]
     });
     let databases = list
         .databases
