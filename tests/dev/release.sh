@@ -53,7 +53,8 @@ released_examples_work() {
     rm -r "$tree"/clients/{python,node,go,java}
     git archive "$(working_tree)" clients/{python,node,go,java} | tar --extract --directory "$tree"
     "$tree/examples/checkout/run"
-    polyglot_source=$tree/examples/shop/polyglot demo_passes --polyglot --mode at
+    # That shop was written without the safety level.
+    ACCEDE_SAFETY=0 polyglot_source=$tree/examples/shop/polyglot demo_passes --polyglot --mode at
 }
 
 # describe_api TREE DIRECTORY: saves rustdoc's description of each crate, and a list of their features. Left to itself,

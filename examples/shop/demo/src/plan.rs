@@ -206,7 +206,11 @@ impl Plan {
             }
         }
         // The services in Rust choose the level in their code.
-        command.envs(self.has_proxies().then_some(("ACCEDE_SAFETY", "1")));
+        if self.has_proxies() {
+            let level = std::env::var_os("ACCEDE_SAFETY").unwrap_or_else(|| "1".into());
+            command.env("ACCEDE_SAFETY", level);
+            command.env("ACCEDE_COORDINATOR", self.coordinators());
+        }
         Process::start(Start {
             name: part.name(),
             command,
