@@ -50,8 +50,8 @@ pub(crate) fn judge(mut loss: Loss) -> Option<Loss> {
             %xid,
             why,
             "if the application catches this error, its global transaction commits without these \
-             writes; start the proxy with ACCEDE_SAFETY=1 or ACCEDE_CHECKS=all to roll it back instead. This is logged \
-             only once"
+             writes; start the proxy with ACCEDE_SAFETY=1 or ACCEDE_CHECKS=all to roll it back \
+             instead. This is logged only once"
         );
     });
     None

@@ -184,10 +184,11 @@ impl Session<'_> {
             _ if may_be_several => vec![first, Kind::Other("EXECUTE".to_owned())],
             _ => vec![first],
         };
-        if self.scope == Scope::Plain && kinds.iter().any(Kind::writes_rows) {
+        let writes_rows = kinds.iter().any(Kind::writes_rows);
+        if self.scope == Scope::Plain && writes_rows {
             self.server.writer.note_unmarked_write();
         }
-        if requires && kinds.iter().any(Kind::writes_rows) {
+        if requires && writes_rows {
             return Err(Error::unsupported(
                 "this write has no XID, but the proxy runs with ACCEDE_SAFETY=1 or \
                  --require-transaction; pass the XID on to this service. For work outside global \
@@ -209,7 +210,7 @@ impl Session<'_> {
                 _ => {}
             }
         }
-        let response = if self.scope == Scope::Local && kinds.iter().any(Kind::writes_rows) {
+        let response = if self.scope == Scope::Local && writes_rows {
             let known = Known::of_kinds(&kinds, &request.sql);
             Box::pin(self.ordinary(known, request)).await?
         } else {
