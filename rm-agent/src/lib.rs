@@ -33,9 +33,9 @@ pub mod testkit;
 pub mod three_phase;
 
 use accede_at as at;
-/// Credentials for the connection to the coordinator.
 #[doc(hidden)]
 pub use accede_link::process;
+/// Credentials for the connection to the coordinator.
 pub use accede_link::session::Credentials;
 pub use accede_link::{
     context::{
