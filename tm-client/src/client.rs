@@ -462,11 +462,8 @@ fn host_name() -> String {
 }
 
 fn program_name() -> String {
-    std::env::current_exe()
-        .ok()
-        .and_then(|path| Some(path.file_name()?.to_string_lossy().into_owned()))
-        .map_or_else(
-            || "unnamed".into(),
-            |name| name.chars().take(limits::MAX_NAME_BYTES / 4).collect(),
-        )
+    accede_link::process::program().map_or_else(
+        || "unnamed".into(),
+        |name| name.chars().take(limits::MAX_NAME_BYTES / 4).collect(),
+    )
 }

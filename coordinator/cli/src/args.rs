@@ -39,9 +39,6 @@ use crate::{client::Target, console, probe, text, tx::TransactionRef, view};
 
 pub(crate) use settings::Settings;
 
-/// The coordinator's default address.
-pub(crate) const DEFAULT_COORDINATOR: &str = "http://127.0.0.1:7700";
-
 const EXAMPLES: &str = "\
 Examples:
   accede dev                                    Run a temporary coordinator for development

@@ -2,7 +2,7 @@
 
 use std::{error::Error as _, io, time::Duration};
 
-use accede_link::session::{Credentials, Dialer, normalize_addresses};
+use accede_link::session::{Credentials, DEFAULT_COORDINATOR, Dialer, normalize_addresses};
 use accede_proto::{
     header,
     v1::{
@@ -20,7 +20,7 @@ use tonic::{
     transport::Channel,
 };
 
-use crate::{args::DEFAULT_COORDINATOR, failure::Failure, output::write_line, text};
+use crate::{failure::Failure, output::write_line, text};
 
 /// Timeout for one connection attempt.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);

@@ -30,6 +30,13 @@ pub fn host() -> &'static str {
     &HOST
 }
 
+/// The file name of this process's executable.
+#[must_use]
+pub fn program() -> Option<String> {
+    let path = std::env::current_exe().ok()?;
+    Some(path.file_name()?.to_string_lossy().into_owned())
+}
+
 /// Has this process's agents listed as a proxy or a relay.
 pub fn set_command(kind: &'static str, name: &str, mode: &'static str) {
     COMMAND.get_or_init(|| (kind, name.to_owned(), mode));

@@ -214,7 +214,7 @@ impl TransactionContext {
     pub fn begin_work(&self, what: impl Into<Cow<'static, str>>) -> Result<Work, String> {
         let (work, what) = (self.unreported_work(), what.into());
         if self.part == 0 {
-            self.warn_all_parts();
+            self.mark_all_as_maybe_written();
             return Ok(work);
         }
         if let Some(state) = OPEN.lock().get_mut(&self.part) {
@@ -229,7 +229,7 @@ impl TransactionContext {
 
     /// A context that was made from a bare XID may write for any request of that transaction, none of
     /// which may then be repeated.
-    fn warn_all_parts(&self) {
+    fn mark_all_as_maybe_written(&self) {
         if safety::is_on() {
             let mut open = OPEN.lock();
             for state in open.values_mut().filter(|it| it.xid == Some(self.xid)) {

@@ -4,6 +4,9 @@ use accede_proto::secret::redact;
 
 use super::{SessionError, limits};
 
+/// The coordinator's default address.
+pub const DEFAULT_COORDINATOR: &str = "http://127.0.0.1:7700";
+
 /// Validates and normalizes a coordinator address: `host:port` becomes `http://host:port`.
 ///
 /// # Errors

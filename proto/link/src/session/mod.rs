@@ -28,7 +28,7 @@ mod shared;
 mod status;
 pub(crate) mod unary;
 
-pub use address::{normalize_address, normalize_addresses};
+pub use address::{DEFAULT_COORDINATOR, normalize_address, normalize_addresses};
 pub use credentials::Credentials;
 pub use dialer::Dialer;
 pub use error::{ClusterId, ConnectProblem, SessionError};

@@ -8,10 +8,10 @@ use std::sync::{Arc, Weak};
 use parking_lot::Mutex;
 use tonic::{Request, metadata::AsciiMetadataValue, transport::Channel};
 
-use super::{ClusterId, Credentials, Dialer, SessionLimits, limits, normalize_addresses};
+use super::{
+    ClusterId, Credentials, DEFAULT_COORDINATOR, Dialer, SessionLimits, limits, normalize_addresses,
+};
 use crate::process;
-
-const DEFAULT_COORDINATOR: &str = "http://127.0.0.1:7700";
 
 static SESSIONS: Mutex<Vec<Weak<Lent>>> = Mutex::new(Vec::new());
 
@@ -32,9 +32,7 @@ impl Connection {
         }
         // A session has described its process already.
         if sessions().is_empty() {
-            let program = std::env::current_exe().unwrap_or_default();
-            let name = program.file_name().unwrap_or_default().to_string_lossy();
-            let description = process::describe_service(&name);
+            let description = process::describe_service(&process::program().unwrap_or_default());
             (request.metadata_mut()).insert(accede_proto::header::PROCESS, description);
         }
         request
