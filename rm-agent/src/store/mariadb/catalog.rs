@@ -1,6 +1,7 @@
 //! Reads the table metadata that AT needs from MariaDB's catalog.
 
 pub(super) mod columns;
+pub(super) mod fingerprint;
 pub(super) mod functions;
 pub(super) mod objects;
 mod query;

@@ -9,61 +9,32 @@ mod pin;
 use std::{collections::HashMap, sync::Arc, time::Instant};
 
 use parking_lot::Mutex;
-use sqlx::{MySql, MySqlConnection, MySqlPool};
+use sqlx::MySqlPool;
 
 use self::pin::Pins;
 use super::{
     AtPool,
-    catalog::{TableInfo, references::References, required},
-    codes, error_number,
-    record::hex,
+    catalog::{
+        TableInfo,
+        fingerprint::{self, Fingerprint, Fingerprints},
+        references::References,
+    },
     shared_read::SharedRead,
 };
 use crate::{
     at::{
         codec::{UndoRecord, UndoTable},
-        mysql::quote_qualified,
         statement::TableName,
         table::Table,
     },
     clock,
     error::Error,
-    store::dialect::Driver as _,
 };
-
-/// A text that changes with a table's columns, indexes, foreign keys, engine and triggers. It is
-/// much cheaper to read than a [`TableInfo`].
-type Fingerprint = Arc<str>;
-
-async fn read_fingerprint(
-    connection: &mut MySqlConnection,
-    table: &Table,
-) -> Result<Fingerprint, sqlx::Error> {
-    let message = format!(
-        "SHOW CREATE TABLE {}; SELECT TRIGGER_NAME, EVENT_MANIPULATION FROM information_schema.TRIGGERS \
-         WHERE EVENT_OBJECT_SCHEMA = _utf8mb4 {} AND EVENT_OBJECT_TABLE = _utf8mb4 {}",
-        quote_qualified(&table.schema, &table.name),
-        hex(table.schema.as_bytes()),
-        hex(table.name.as_bytes()),
-    );
-    let rows = match MySql::fetch_rows(connection, message).await {
-        Err(error) if error_number(&error) == Some(codes::NO_SUCH_TABLE) => Vec::new(),
-        rows => rows?,
-    };
-    let mut text = String::new();
-    for row in &rows {
-        text += &format!("{} {} ", required(row, 0)?, required(row, 1)?);
-    }
-    // The next key changes with every INSERT.
-    let words = text
-        .split_inclusive(' ')
-        .filter(|word| !word.starts_with("AUTO_INCREMENT="));
-    Ok(words.collect::<String>().into())
-}
 
 #[derive(Default)]
 struct Checked {
-    fingerprint: SharedRead<Fingerprint>,
+    /// The table's fingerprint, and the others that were read with it.
+    fingerprints: SharedRead<Fingerprints>,
     /// A fingerprint, and the metadata that was read after it.
     confirmed: Mutex<Option<(Fingerprint, Arc<TableInfo>)>>,
 }
@@ -83,6 +54,11 @@ impl Definitions {
             references: SharedRead::default(),
             pins: Pins::new(pool),
         }
+    }
+
+    fn of(&self, table: &Table) -> Arc<Checked> {
+        let mut tables = self.tables.lock();
+        Arc::clone(tables.entry(Arc::clone(&table.name)).or_default())
     }
 }
 
@@ -119,17 +95,19 @@ impl AtPool {
         assumed: &Assumed,
         record: &UndoRecord,
     ) -> Result<(), Error> {
-        let since = clock::now();
+        let (since, failed) = (clock::now(), || {
+            Error::database("checking a table's definition")
+        });
+        let fingerprints = self.fingerprints(assumed, since).await.map_err(failed())?;
         for info in &assumed.tables {
             let may_cascade = assumed.deletes || removes_unique_value(info, record);
             let is_current = async {
-                Ok(self.has_definition(info, since).await?
+                Ok(self
+                    .has_definition(info, &fingerprints[&info.table.name])
+                    .await?
                     && (!may_cascade || self.has_references(info, since).await?))
             };
-            if !is_current
-                .await
-                .map_err(Error::database("checking a table's definition"))?
-            {
+            if !is_current.await.map_err(failed())? {
                 self.planner().forget();
                 let table = info.table.display_name();
                 return Err(Error::TableChanged { table });
@@ -138,30 +116,43 @@ impl AtPool {
         Ok(())
     }
 
+    /// The fingerprints of all these tables, as they were after `since`.
+    async fn fingerprints(
+        &self,
+        assumed: &Assumed,
+        since: Instant,
+    ) -> Result<Fingerprints, sqlx::Error> {
+        let (definitions, mut found) = (self.definitions(), Fingerprints::new());
+        let mut missing = Vec::new();
+        for table in assumed.tables.iter().map(|info| &info.table) {
+            match definitions.pins.fingerprint(table) {
+                Some(pinned) => drop(found.insert(Arc::clone(&table.name), pinned)),
+                None => missing.push(Arc::clone(table)),
+            }
+        }
+        // A read that is shared with another branch may cover only the first table.
+        while let Some(first) = missing.first() {
+            let read = |_| {
+                self.undos().read(|connection| {
+                    let tables = missing.clone();
+                    Box::pin(async move { fingerprint::read(connection, &tables).await })
+                })
+            };
+            let known = definitions.of(first);
+            found.extend(known.fingerprints.after(since, read).await?);
+            missing.retain(|table| !found.contains_key(&table.name));
+        }
+        Ok(found)
+    }
+
     async fn has_definition(
         &self,
         used: &Arc<TableInfo>,
-        since: Instant,
+        fingerprint: &Fingerprint,
     ) -> Result<bool, sqlx::Error> {
-        let (definitions, table) = (self.definitions(), &used.table);
-        let known = Arc::clone(
-            definitions
-                .tables
-                .lock()
-                .entry(Arc::clone(&table.name))
-                .or_default(),
-        );
-        let read = |_| {
-            self.undos().read(|connection| {
-                let table = Arc::clone(table);
-                Box::pin(async move { read_fingerprint(connection, &table).await })
-            })
-        };
-        let fingerprint = match definitions.pins.fingerprint(table) {
-            Some(pinned) => pinned,
-            None => known.fingerprint.after(since, read).await?,
-        };
-        let expected = Some((fingerprint, Arc::clone(used)));
+        let table = &used.table;
+        let known = self.definitions().of(table);
+        let expected = Some((Arc::clone(fingerprint), Arc::clone(used)));
         if *known.confirmed.lock() != expected {
             // Much DDL changes nothing that a write must record, and must not fail it.
             let current = self.undos().read(|connection| {

@@ -5,6 +5,7 @@ mod checks;
 mod joins;
 mod outline;
 mod reads;
+mod renewal;
 mod tables;
 mod views;
 
@@ -116,6 +117,8 @@ pub(super) struct Planner {
     /// The pool on which `tables`, `harmless` and `references` are renewed in the background.
     background: Option<MySqlPool>,
     renewal: Renewal,
+    /// The metadata that a renewal has last read for each table, and the evidence for it.
+    confirmed: Mutex<HashMap<FullName, (renewal::Evidence, Arc<TableInfo>)>>,
     /// Tables with triggers that the application has not allowed. They are checked again at commit,
     /// because only then is it known which triggers the undo would fire.
     guarded: Mutex<HashMap<FullName, Arc<TableInfo>>>,
@@ -155,6 +158,10 @@ impl Age {
 /// A table's schema and name.
 type FullName = (Arc<str>, Arc<str>);
 
+fn full_name(table: &Table) -> FullName {
+    (Arc::clone(&table.schema), Arc::clone(&table.name))
+}
+
 pub(super) fn refuse(part: impl Into<String>, advice: impl Into<String>) -> Error {
     Error::Statement {
         part: part.into(),
@@ -175,6 +182,7 @@ impl Planner {
             harmless: MetadataCache::new(limits::MAX_REMEMBERED_TABLES),
             references: MetadataCache::new(limits::MAX_REMEMBERED_TABLES),
             objects: MetadataCache::new(1),
+            confirmed: Mutex::default(),
             guarded: Mutex::default(),
             numbers: Mutex::default(),
             server: OnceLock::new(),
@@ -367,7 +375,7 @@ impl Planner {
     }
 
     fn guard(&self, info: &Arc<TableInfo>) {
-        let name = (Arc::clone(&info.table.schema), Arc::clone(&info.table.name));
+        let name = full_name(&info.table);
         let mut guarded = self.guarded.lock();
         match self.allowed.unknown_triggers(info).next() {
             Some(_) => guarded.insert(name, Arc::clone(info)),

@@ -8,13 +8,16 @@ use std::{collections::HashMap, sync::Arc, time::Instant};
 use parking_lot::Mutex;
 use sqlx::{MySqlConnection, MySqlPool};
 
-use super::{Fingerprint, read_fingerprint};
 use crate::{
     at::{mysql::quote_qualified, table::Table},
     clock,
     limits::{PIN_AFTER, PINNED_FOR},
     store::{
-        mariadb::{connection::PooledConnection, session::send},
+        mariadb::{
+            catalog::fingerprint::{self, Fingerprint, Fingerprints},
+            connection::PooledConnection,
+            session::send,
+        },
         tables::own_tables::answered,
     },
 };
@@ -27,7 +30,7 @@ pub(super) struct Pins {
 #[derive(Default)]
 struct State {
     /// The pinned tables, and until when the server keeps them so.
-    pinned: Option<(HashMap<Arc<str>, Fingerprint>, Instant)>,
+    pinned: Option<(Fingerprints, Instant)>,
     demand: HashMap<Arc<str>, Demand>,
     is_running: bool,
 }
@@ -112,13 +115,7 @@ impl Pins {
             );
         }
         send(connection, begin).await?;
-        let mut pinned = HashMap::new();
-        for table in tables {
-            pinned.insert(
-                Arc::clone(&table.name),
-                read_fingerprint(connection, table).await?,
-            );
-        }
+        let pinned = fingerprint::read(connection, tables).await?;
         self.state.lock().pinned = Some((pinned, clock::now() + PINNED_FOR));
         // The server does the waiting. So it releases the locks even if this process hangs, and
         // responds at once if the transaction is killed.

@@ -1,16 +1,14 @@
-//! Caches the metadata of tables, and renews it in the background.
+//! Caches the metadata of tables.
 
 use std::{sync::Arc, time::Instant};
 
-use sqlx::{MySqlConnection, MySqlPool};
+use sqlx::MySqlConnection;
 
 use super::{
     super::catalog::{self, TableInfo, references::References},
-    Age, Planner, refuse,
+    Age, Planner, full_name, refuse,
 };
-use crate::{
-    at::statement::TableName, clock, error::Error, store::planning::renewal::RenewsMetadata,
-};
+use crate::{at::statement::TableName, clock, error::Error};
 
 impl Planner {
     /// Clears all cached metadata, after a table turned out to have changed.
@@ -42,7 +40,7 @@ impl Planner {
     }
 
     /// The foreign keys that reference a schema's tables, and when they were read: at `since` or later.
-    async fn scan(
+    pub(super) async fn scan(
         &self,
         connection: &mut MySqlConnection,
         schema: &str,
@@ -110,7 +108,7 @@ impl Planner {
     /// Reads a table's metadata, and also returns the time at which its oldest part was read. The
     /// tables of one statement, or of one renewal, share a scan of the foreign keys. A scan from
     /// before `since` could miss those of a table that was just created.
-    async fn read_table(
+    pub(super) async fn read_table(
         &self,
         name: &TableName,
         connection: &mut MySqlConnection,
@@ -133,53 +131,10 @@ impl Planner {
         if let Some(table) = Arc::get_mut(&mut info.table) {
             let mut numbers = self.numbers.lock();
             let next = u32::try_from(numbers.len() + 1).unwrap_or(u32::MAX);
-            let name = (Arc::clone(&table.schema), Arc::clone(&table.name));
-            table.oid = *numbers.entry(name).or_insert(next);
+            table.oid = *numbers.entry(full_name(table)).or_insert(next);
             drop(numbers);
             self.allowed.mark_columns(table);
         }
         Ok((Arc::new(info), began.min(scanned)))
-    }
-
-    /// Renews the metadata that is in use. An entry that cannot be renewed expires, and the next
-    /// statement that needs it reports the error.
-    async fn renew_on(&self, pool: &MySqlPool) -> Result<(), Error> {
-        let since = clock::now();
-        let acquired = pool.acquire().await;
-        let mut connection = acquired.map_err(Error::database("acquiring a connection"))?;
-        let server = self.server(&mut connection).await?;
-        for name in self.tables.in_use() {
-            match self.read_table(&name, &mut connection, Some(since)).await {
-                Ok((info, read)) if self.tables.renew(&name, Arc::clone(&info), read) => {
-                    self.guard(&info);
-                }
-                Err(error @ Error::Database { .. }) => return Err(error),
-                Ok(_) | Err(_) => {}
-            }
-        }
-        for name in self.harmless.in_use() {
-            let read = clock::now();
-            match self.check_used(&name, server, &mut connection).await {
-                Ok(is_view) => {
-                    self.harmless.renew(&name, is_view, read);
-                }
-                Err(error @ Error::Database { .. }) => return Err(error),
-                Err(_) => {}
-            }
-        }
-        Ok(())
-    }
-}
-
-impl RenewsMetadata for Planner {
-    async fn renew(&self) -> bool {
-        let is_idle = self.tables.in_use().is_empty() && self.harmless.in_use().is_empty();
-        let Some(pool) = self.background.as_ref().filter(|_| !is_idle) else {
-            return false;
-        };
-        if let Err(error) = self.renew_on(pool).await {
-            tracing::debug!(%error, "cannot renew the tables' metadata in the background");
-        }
-        true
     }
 }

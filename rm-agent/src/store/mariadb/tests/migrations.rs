@@ -124,6 +124,32 @@ async fn inserted_row_is_undone_unless_an_added_column_has_been_written() {
 }
 
 #[tokio::test]
+async fn commit_notices_a_change_of_any_of_its_tables() {
+    let f = Fixture::new(
+        "CREATE TABLE a (id INT PRIMARY KEY, n INT); INSERT INTO a VALUES (1, 0);
+         CREATE TABLE b LIKE a; INSERT INTO b VALUES (1, 0);
+         CREATE TABLE c LIKE a; INSERT INTO c VALUES (1, 0)",
+    )
+    .await;
+    let writes = [
+        "UPDATE a SET n = n + 1",
+        "UPDATE b SET n = n + 1",
+        "UPDATE c SET n = n + 1",
+    ];
+    for table in ["a", "b", "c"] {
+        f.branch(xid(1), &writes).await.expect("commit");
+        f.execute(&format!(
+            "CREATE TRIGGER on_{table} BEFORE UPDATE ON {table} FOR EACH ROW SET NEW.n = 0"
+        ))
+        .await;
+        let error = f.branch(xid(1), &writes).await.expect_err(table);
+        assert!(error.to_string().contains(&format!(".{table}")), "{error}");
+        f.execute(&format!("DROP TRIGGER on_{table}")).await;
+        f.pool.planner().forget();
+    }
+}
+
+#[tokio::test]
 async fn branch_on_a_busy_table_fails_once_after_ddl_that_matters() {
     let f = Fixture::new(ACCOUNT).await;
     for (number, ddl, matters) in [

@@ -20,6 +20,7 @@ mod outages;
 mod phase_one;
 mod proof;
 mod refusals;
+mod renewal;
 mod round_trips;
 mod savepoints;
 mod sessions;

@@ -11,8 +11,9 @@ use super::{
     AtPool, BranchKey, Fixture, UndoPolicy, proxy, server, xid,
 };
 use crate::{
-    at::statement::TableName, limits::PHASE_TWO_LOCK_TIMEOUT,
-    store::phase_two::finish::PhaseTwo as _,
+    at::statement::TableName,
+    limits::PHASE_TWO_LOCK_TIMEOUT,
+    store::{phase_two::finish::PhaseTwo as _, tests::run},
 };
 
 /// How often a count is taken until it is the expected one. On a busy machine, the pings and queries
@@ -121,6 +122,28 @@ async fn branch_adds_the_expected_round_trips_for_each_kind_of_statement() {
         })
         .await;
     }
+}
+
+#[tokio::test]
+async fn commit_reads_the_definitions_of_all_its_tables_in_one_round_trip() {
+    let f = Fixture::new(
+        "CREATE TABLE a (id INT PRIMARY KEY AUTO_INCREMENT); CREATE TABLE b LIKE a; CREATE TABLE c LIKE a",
+    )
+    .await;
+    let (url, counter) = proxy::start(&f.url).await;
+    let pool = f.another(&url, |builder| builder);
+    // One for the definitions, and one for the undo record with the commit.
+    assert_count("COMMIT", 2, async || {
+        let mut tx = pool.begin_in(xid(1)).await.expect("begin");
+        for table in ["a", "b", "c"] {
+            let insert = format!("INSERT INTO {table} VALUES (NULL)");
+            run(&mut tx, &insert).await.expect("inserts");
+        }
+        counter.take();
+        tx.commit().await.expect("commit");
+        counter.take()
+    })
+    .await;
 }
 
 async fn assert_count<T: Copy + PartialEq + std::fmt::Debug>(
