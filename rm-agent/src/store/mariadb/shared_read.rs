@@ -1,6 +1,6 @@
 //! Lets concurrent callers share one query, if it has started late enough for all of them.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use tokio::sync::Mutex;
 
@@ -17,6 +17,13 @@ impl<T> Default for SharedRead<T> {
 }
 
 impl<T: Clone> SharedRead<T> {
+    /// The latest result, unless it is older than `age` or a query is running.
+    pub(super) fn recent(&self, age: Duration) -> Option<T> {
+        let latest = self.0.try_lock().ok()?;
+        let (started, result) = latest.as_ref()?;
+        (clock::now() < *started + age).then(|| result.clone())
+    }
+
     /// The result of a query that started after `since`. If there is none, runs `read` with the
     /// previous result.
     pub(super) async fn after<F: Future<Output = Result<T, sqlx::Error>>>(

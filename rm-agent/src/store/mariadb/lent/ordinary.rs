@@ -4,6 +4,10 @@
 //!    nothing then.
 //! 2. A branch can still commit between that wait and the statement. So the undo records are listed
 //!    again afterward, while the statement's transaction holds its locks.
+//!
+//! The listing after one statement cannot replace the one before the next. The next statement would
+//! run without knowing of a branch that has committed in between. It could fail on an undecided key,
+//! and it would then wait for the whole table, because its rows can only be found in advance.
 
 use std::{sync::Arc, time::Instant};
 
@@ -17,7 +21,7 @@ use crate::{
             AtPool, Statement,
             ordinary::{
                 Conflicts,
-                footprint::Outline,
+                footprint::{Outline, Target},
                 records::Listing,
                 rows::{Rows, Timing},
             },
@@ -35,8 +39,8 @@ pub struct Ordinary<'a> {
     /// Not worked out while nothing is undecided.
     outline: Option<Outline>,
     rows: Rows,
-    /// The records that were open before the rows were searched.
-    earlier: Listing,
+    /// The records that were open before the rows were searched, if they were listed.
+    earlier: Option<Listing>,
 }
 
 impl<'a> Ordinary<'a> {
@@ -49,8 +53,12 @@ impl<'a> Ordinary<'a> {
             is_readable,
             outline: None,
             rows: Rows::default(),
-            earlier: Listing::default(),
+            earlier: None,
         }
+    }
+
+    fn target(&self) -> Option<&Target> {
+        self.outline.as_ref()?.target.as_ref()
     }
 
     async fn read_outline(&mut self, pool: &AtPool) -> Result<&Outline, sqlx::Error> {
@@ -67,6 +75,20 @@ impl<'a> Ordinary<'a> {
         Ok(self.outline.insert(outline))
     }
 
+    /// Whether one of these records has a table that the statement may reach.
+    async fn shares_table(
+        &mut self,
+        pool: &AtPool,
+        listing: &Listing,
+    ) -> Result<bool, sqlx::Error> {
+        if listing.is_empty() {
+            return Ok(false);
+        }
+        let footprint = self.read_outline(pool).await?.footprint(&Rows::default());
+        let mut records = listing.values();
+        Ok(records.any(|record| record.shares_table(&footprint)))
+    }
+
     async fn conflicts(&mut self, pool: &AtPool) -> Result<Conflicts, sqlx::Error> {
         let (listing, mut conflicts) = (pool.list_open_records().await?, Conflicts::default());
         if listing.is_empty() {
@@ -79,9 +101,8 @@ impl<'a> Ordinary<'a> {
             .add(pool, &outline.footprint(&self.rows), all)
             .await?;
         if self.rows.may_grow {
-            let later = listing
-                .iter()
-                .filter(|(key, _)| !self.earlier.contains_key(key));
+            let earlier = self.earlier.clone().unwrap_or_default();
+            let later = listing.iter().filter(|(key, _)| !earlier.contains_key(key));
             let later = later.map(|(_, record)| Arc::clone(record)).collect();
             conflicts.add(pool, &any_rows, later).await?;
         }
@@ -116,16 +137,19 @@ impl Loan {
     /// # Errors
     /// If the agent's own connection fails.
     pub async fn meets_undecided(&self, ordinary: &mut Ordinary<'_>) -> Result<bool, sqlx::Error> {
-        ordinary.earlier = self.pool.list_open_records().await?;
-        if ordinary.earlier.is_empty() {
-            return Ok(false);
-        }
-        let footprint = ordinary
-            .read_outline(&self.pool)
-            .await?
-            .footprint(&Rows::default());
-        let mut records = ordinary.earlier.values();
-        Ok(records.any(|record| record.shares_table(&footprint)))
+        let listing = self.pool.list_open_records().await?;
+        ordinary.earlier = Some(Arc::clone(&listing));
+        ordinary.shares_table(&self.pool, &listing).await
+    }
+
+    /// Whether the statement gives its keys and is likely to meet a branch. A first listing would then
+    /// only confirm that its rows must be found.
+    async fn is_contended_by_key(&self, ordinary: &mut Ordinary<'_>) -> Result<bool, sqlx::Error> {
+        let listing = self.pool.open_records().last_listed();
+        let is_contended = ordinary.shares_table(&self.pool, &listing).await?
+            || self.may_meet_branch(ordinary).await?;
+        let has_keys = |target: &Target| target.has_keys(ordinary.work.sql);
+        Ok(is_contended && ordinary.target().is_some_and(has_keys))
     }
 
     /// Whether a branch may have locked a row of the statement's table, and not committed yet.
@@ -150,7 +174,10 @@ impl Loan {
         &mut self,
         ordinary: &mut Ordinary<'_>,
     ) -> Result<(), sqlx::Error> {
-        if !self.meets_undecided(ordinary).await? && !self.may_meet_branch(ordinary).await? {
+        if !self.is_contended_by_key(ordinary).await?
+            && !self.meets_undecided(ordinary).await?
+            && !self.may_meet_branch(ordinary).await?
+        {
             return Ok(());
         }
         if ordinary.work.is_in_transaction || !ordinary.work.autocommits {
@@ -169,7 +196,7 @@ impl Loan {
                         session::send(self.pooled.get(), release).await?;
                     }
                     retry.pause(Some(&error)).await;
-                    ordinary.earlier = self.pool.list_open_records().await?;
+                    ordinary.earlier = Some(self.pool.list_open_records().await?);
                 }
                 waited => return waited,
             }
@@ -181,10 +208,7 @@ impl Loan {
         let Work {
             sql, parameters, ..
         } = ordinary.work;
-        let target = ordinary
-            .outline
-            .as_ref()
-            .and_then(|outline| outline.target.as_ref());
+        let target = ordinary.target();
         let arguments = parameters.map(parameter::arguments).transpose();
         let (Some(target), Ok(arguments), Ok(())) = (target, arguments, self.settings.admit(sql))
         else {
@@ -196,9 +220,18 @@ impl Loan {
             delay: 2 * self.pool.lock_wait(),
             commits_at_once: ordinary.work.autocommits && !ordinary.work.is_in_transaction,
         };
-        ordinary.rows = target
+        let mut rows = target
             .find_rows(self.pooled.get(), &statement, timing)
             .await?;
+        // A key is missing. Without a listing from before the search, every record would count as new.
+        if rows.may_grow && ordinary.earlier.is_none() {
+            let earlier = self.pool.list_open_records().await?;
+            rows = target
+                .find_rows(self.pooled.get(), &statement, timing)
+                .await?;
+            ordinary.earlier = Some(earlier);
+        }
+        ordinary.rows = rows;
         Ok(true)
     }
 

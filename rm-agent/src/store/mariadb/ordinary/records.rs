@@ -95,6 +95,13 @@ impl OpenRecords {
         self.written.lock().insert(Arc::clone(table), clock::now());
     }
 
+    /// The records that were open a short while ago, if they are at hand.
+    pub(in crate::store::mariadb) fn last_listed(&self) -> Listing {
+        self.listing
+            .recent(limits::CONTENDED_FOR)
+            .unwrap_or_default()
+    }
+
     /// Whether a branch may be writing a table for which `is_relevant` holds.
     pub(in crate::store::mariadb) fn is_contended(
         &self,

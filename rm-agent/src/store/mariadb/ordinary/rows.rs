@@ -78,6 +78,14 @@ pub(super) fn keys_only(table: &Table) -> Table {
 }
 
 impl Target {
+    /// Whether the text gives the keys of the statement's rows, so that they [may
+    /// grow](Rows::may_grow) only if one is missing.
+    pub(in crate::store::mariadb) fn has_keys(&self, sql: &str) -> bool {
+        self.write.insert.is_some()
+            || self.write.search.is_repeatable()
+                && self.naming(sql, RowSelection::Searched).is_some()
+    }
+
     pub(in crate::store::mariadb) async fn find_rows(
         &self,
         connection: &mut MySqlConnection,
@@ -121,7 +129,7 @@ impl Target {
         // The parser does not give these operators the precedence that they have on the server.
         let is_misread = condition.contains("||") || occurrences(condition, "XOR") > 0;
         let naming = self
-            .naming(statement, RowSelection::Searched)
+            .naming(statement.sql.as_str(), RowSelection::Searched)
             .filter(|_| !is_misread);
         // Among more rows than its LIMIT, the statement may choose any.
         if write.search.is_foreseeable()
@@ -259,7 +267,7 @@ impl Target {
             }
         }
         if !constant.is_empty()
-            && let Some(query) = self.naming(statement, RowSelection::Written)
+            && let Some(query) = self.naming(statement.sql.as_str(), RowSelection::Written)
         {
             let named = read_named(connection, statement, &query, table).await?;
             constant.retain(|position| !named.is_empty() && query.shown.contains(position));
@@ -305,10 +313,10 @@ impl Target {
     }
 
     /// The query for the keys that the statement gives in its text.
-    fn naming(&self, statement: &Statement, which: RowSelection) -> Option<NamedImages> {
+    fn naming(&self, sql: &str, which: RowSelection) -> Option<NamedImages> {
         let table = (&*self.info.table, &self.info.visible[..]);
         let is_small = self.write.expected.rows <= limits::MAX_NAMED_ROWS;
-        is_small.then(|| named_images(statement.sql.as_str(), which, table, &[]))?
+        is_small.then(|| named_images(sql, which, table, &[]))?
     }
 }
 

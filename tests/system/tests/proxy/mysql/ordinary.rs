@@ -1,11 +1,13 @@
 //! Under `local`, the client's own statement runs once, and never makes a rollback stuck.
 
+use accede_proto::Xid;
 use anyhow::{Context as _, Result};
 
 use super::{
     Fixture, TAKE,
     client::{Client, MULTI_STATEMENTS, integer},
 };
+use crate::fixture::Proxy;
 
 /// Further ways to reach the table `stock`.
 const DETOURS: &str = "
@@ -86,6 +88,7 @@ async fn writes_that_leave_undecided_rows_alone_need_no_coordinator() -> Result<
         "UPDATE stock SET count = 7 WHERE product > YEAR(NOW()) / 2000 AND CURRENT_DATE > 0",
         "UPDATE stock SET count = 8 WHERE product > 1 ORDER BY count LIMIT 1",
         "DELETE FROM stock WHERE product = 3 LIMIT 1",
+        "UPDATE stock SET count = 9 WHERE product = 4",
         "INSERT INTO stock VALUES (4, 4)",
         "INSERT INTO item (name) VALUES ('b') ON DUPLICATE KEY UPDATE name = VALUES(name)",
         "INSERT INTO part VALUES (7, 2), (8, NULL)",
@@ -221,4 +224,36 @@ async fn branch_that_commits_just_before_the_write_is_still_undone() -> Result<(
         assert_eq!(f.count().await?, count);
     }
     Ok(())
+}
+
+/// Opens a transaction that writes once, on a proxy that then misses an undecided INSERT.
+async fn after_unseen_insert(f: &Fixture, other: &Proxy) -> Result<(Client, Xid)> {
+    let mut client = Client::connect(other.port, &other.database, 0).await?;
+    client.set("local").await?;
+    client.ok(&["BEGIN", "UPDATE item SET price = 2"]).await?;
+    let holder = f.begin().await?;
+    let mut branch = f.client_in(holder).await?;
+    branch.run("INSERT INTO stock VALUES (4, 4)").await?;
+    Ok((client, holder))
+}
+
+#[tokio::test]
+async fn second_write_waits_for_a_key_that_became_undecided_after_the_first() -> Result<()> {
+    let f = Fixture::new(&[]).await?;
+    let other = f.proxy_to(&f.url, &[]).await?;
+    let (mut client, holder) = after_unseen_insert(&f, &other).await?;
+    client.start("INSERT INTO stock VALUES (4, 1)").await?;
+    f.until_lock_wait().await?;
+    f.roll_back(holder).await?;
+    let error = client.finish().await?.error;
+    assert!(error.as_ref().is_none_or(|e| e.number == 1213), "{error:?}");
+    Ok(())
+}
+
+#[tokio::test]
+async fn second_write_passes_other_rows_that_became_undecided_after_the_first() -> Result<()> {
+    let f = Fixture::new(&[]).await?;
+    let other = f.proxy_to(&f.url, &[]).await?;
+    let (mut client, _) = after_unseen_insert(&f, &other).await?;
+    client.ok(&[TAKE, "COMMIT"]).await
 }
