@@ -71,7 +71,7 @@ enum Command {
     /// Compare AT branches with plain and hand-written transactions on a temporary database.
     At(at::Options),
     /// Compare the proxy with PgBouncer or a TCP relay and with the Rust library, and measure its
-    /// memory.
+    /// memory and what it adds to a Django request.
     Proxy(proxy::Options),
     /// Run one service of the shop; started by `orders`.
     #[command(hide = true)]

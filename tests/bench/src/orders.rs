@@ -41,6 +41,8 @@ A front calls the stock, order and account services over HTTP, one after another
 PostgreSQL server, with autovacuum on, and in Rust its own process. All ways run the same SQL on the tables of the
 example shop, and take turns. The CPU time of a proxy counts as that of its service. In the ways
 through the proxy, the front begins and commits over HTTP, as the packages do.
+Accede's proxies and the services in Rust run with ACCEDE_SAFETY=1. So a service asks the coordinator
+before it runs a call, and reads in held sessions wait for undecided rows.
 
 Orders arrive at random at a fixed mean rate, and their time counts from when they were due. A way
 sustains a rate if the 99th percentile is under 100 ms, at most 1 % of the orders are refused, and
@@ -55,7 +57,7 @@ Examples:
   ./dev bench orders --way plain,at --place loopback,cloud
   ./dev bench orders --way held,at-proxy --workload order,five-commits --rates 10 --seconds 3 --rounds 5
   ./dev bench orders --way at --rows hot --declined 10
-  ACCEDE_SAFETY=1 ./dev bench orders --way at --rows hot
+  ./dev bench orders --way held,at-proxy,at --workload read-first --rates 10 --seconds 3 --rounds 5
   ./dev bench orders --workload order,new-order --rows uniform,hot --warm-up 180 --json > orders.json
   ./dev bench chart orders.json > orders.svg";
 

@@ -1,6 +1,7 @@
 //! `proxy`: compares `accede proxy` with a plain relay and with the Rust library, and measures its
-//! memory.
+//! memory and what it adds to a Django request.
 
+mod django;
 mod growth;
 mod mysql;
 mod postgres;
@@ -19,14 +20,15 @@ use tempfile::TempDir;
 
 use crate::{
     at::server::{Database, Kind, ROWS},
-    child::Running,
+    child::{AT_SAFETY_LEVEL, Running},
     coordinator::Coordinator,
     repeat,
     report::{self, Row, Sample, median, progress, rounded},
 };
 
 const EXPLANATION: &str = "\
-The variants of a workload take turns. Results are medians over rounds.
+The variants of a workload take turns. Results are medians over rounds. The proxy runs with
+ACCEDE_SAFETY=1, so in held mode, reads under an XID or 'local' wait for undecided rows.
 
 Workloads:
   plain        a read of one row without an XID. On PostgreSQL, pgbench sends it, and the baseline is
@@ -47,6 +49,15 @@ On MariaDB and MySQL only:
   result       the proxy's peak memory while a result of 1 GB passes; the baseline is its peak before
   idle_branch  like idle, after each connection has run a branch
 
+The results of django_* are the database's CPU time for a request to a Django shop with Accede's
+package. The baseline is the same shop without the package, directly on a second server:
+  *_get               ten reads by an index, in autocommit mode
+  *_post              those reads, and then two INSERTs and an UPDATE in atomic(), without an XID
+  *_post_other_table  the same while another table has an undecided row
+  *_post_other_rows   the same while other rows of its own tables are undecided
+  *_post_xid          the POST in a global transaction, including phase two
+  *_proxy             the proxy's own CPU time for that request, against the same baseline
+
 With --growth, the results are PostgreSQL's CPU time for one client's branch, or for its UPDATE under
 'local'. The baseline is a second server without the burden:
   *_locks      another session holds 10,000 locks
@@ -55,6 +66,7 @@ With --growth, the results are PostgreSQL's CPU time for one client's branch, or
   idle_tables  no requests for 9 s after writes to 100 tables; 10 ms/s are 1 % of a core
 
 Examples:
+  ./dev bench proxy --django
   ./dev bench proxy --growth --mode at
   ./dev bench proxy --database mariadb --clients 1,32 --json";
 
@@ -67,13 +79,15 @@ pub(crate) struct Options {
     /// The database behind the proxy.
     #[arg(long, default_value = "postgres")]
     database: Server,
-    /// The proxy's modes. Held mode runs without --reads wait. MariaDB and MySQL are always measured
-    /// in AT mode.
+    /// The proxy's modes. MariaDB and MySQL are always measured in AT mode.
     #[arg(long, value_delimiter = ',', default_value = "at,held")]
     mode: Vec<Mode>,
     /// Measure how the database's CPU time grows with its other work, instead of rates and memory.
     #[arg(long, conflicts_with = "clients")]
     growth: bool,
+    /// Run only the workloads django_*.
+    #[arg(long, conflicts_with_all = ["clients", "growth"])]
+    django: bool,
     /// Concurrent clients.
     #[arg(long, value_delimiter = ',', default_values_t = [1, 32], value_parser = clap::value_parser!(u32).range(1..=64))]
     clients: Vec<u32>,
@@ -202,19 +216,28 @@ pub(crate) async fn run(options: &Options, accede: &Path, json: bool) -> anyhow:
         Server::MariaDb => Kind::MariaDb,
         Server::MySql => Kind::MySql,
     };
+    let modes = match kind {
+        Kind::Postgres => options.mode.as_slice(),
+        _ => &[Mode::At],
+    };
     let mut rows = Vec::new();
-    if kind == Kind::Postgres {
-        for &mode in &options.mode {
-            rows.extend(match options.growth {
-                true => Box::pin(growth::measure(options, accede, mode)).await?,
-                false => Box::pin(postgres::measure(options, accede, mode)).await?,
-            });
+    for &mode in modes {
+        if options.growth {
+            ensure!(kind == Kind::Postgres, "--growth needs --database postgres");
+            rows.extend(Box::pin(growth::measure(options, accede, mode)).await?);
+            continue;
         }
-    } else {
-        ensure!(!options.growth, "--growth needs --database postgres");
-        let bench = Bench::start(options, accede, Mode::At, Database::start(kind).await?).await?;
-        rows = Box::pin(mysql::measure(&bench)).await?;
-        bench.stop().await?;
+        rows.extend(Box::pin(django::measure(options, accede, mode, kind)).await?);
+        if options.django {
+            continue;
+        }
+        if kind == Kind::Postgres {
+            rows.extend(Box::pin(postgres::measure(options, accede, mode)).await?);
+        } else {
+            let bench = Bench::start(options, accede, mode, Database::start(kind).await?).await?;
+            rows.extend(Box::pin(mysql::measure(&bench)).await?);
+            bench.stop().await?;
+        }
     }
     report::print(&rows, json)
 }
@@ -260,7 +283,8 @@ impl<'a> Bench<'a> {
             &listen,
         ];
         let argv = argv.iter().chain(flags).map(Path::new);
-        let argv = [self.accede].into_iter().chain(argv);
+        let prefix = AT_SAFETY_LEVEL.map(Path::new).into_iter();
+        let argv = prefix.chain([self.accede]).chain(argv);
         let folder = TempDir::with_prefix("accede-bench-")?;
         let running = Running::start("the proxy", "TERM", folder, argv)?;
         let url = self.database.url_at(&listen);
@@ -277,16 +301,35 @@ impl<'a> Bench<'a> {
         unit: &'static str,
         measure: impl AsyncFn(usize) -> anyhow::Result<f64>,
     ) -> anyhow::Result<Figures> {
+        let measure = async |variant| Ok([measure(variant).await?]);
+        let all = self.alternate_all([workload.to_owned()], clients, unit, measure);
+        let [figures] = all.await?;
+        Ok(figures)
+    }
+
+    /// Like [`Self::alternate`], for turns that yield a figure for each of `workloads`.
+    async fn alternate_all<const N: usize>(
+        &self,
+        workloads: [String; N],
+        clients: u32,
+        unit: &'static str,
+        measure: impl AsyncFn(usize) -> anyhow::Result<[f64; N]>,
+    ) -> anyhow::Result<[Figures; N]> {
         let mut rounds = Vec::new();
         for round in 1..=self.options.rounds {
-            let [baseline, proxy] = [measure(0).await?, measure(1).await?];
+            let turns = [measure(0).await?, measure(1).await?];
+            let (workload, [baseline, proxy]) = (&workloads[0], turns.map(|turn| turn[0]));
             progress(format!(
                 "{workload}, {clients} clients, round {round}: {proxy:.0} against {baseline:.0} {unit}"
             ));
-            rounds.push([baseline, proxy].map(Sample::quiet));
+            rounds.push(turns);
         }
-        let medians = [0, 1].map(|variant| median(rounds.iter().map(|round| round[variant])));
-        Ok(Figures::new(self.mode, workload, clients, unit, medians))
+        Ok(std::array::from_fn(|at| {
+            let medians = [0, 1].map(|variant| {
+                median(rounds.iter().map(|turns| Sample::quiet(turns[variant][at])))
+            });
+            Figures::new(self.mode, &workloads[at], clients, unit, medians)
+        }))
     }
 
     /// Compares the rates of global transactions with one branch.

@@ -53,13 +53,12 @@ fn variants_in_rust_keep_stock_and_money_consistent_and_are_charted() {
 }
 
 #[test]
-fn variants_in_rust_behind_the_proxy_keep_the_books_with_five_commits_per_service() {
-    let arguments =
-        "orders --json --way held,at-proxy --workload five-commits --rates 5 --seconds 1";
+fn variants_in_rust_keep_the_books_with_reads_and_with_five_commits_per_service() {
+    let arguments = "orders --json --way held,at-proxy,at --workload read-first,five-commits --rates 5 --seconds 1";
     let json = bench(&arguments.split(' ').collect::<Vec<_>>());
     let report: Value = serde_json::from_str(&json).expect("JSON");
     let rows = report["rows"].as_array().expect("rows");
-    assert_eq!(rows.len(), 3, "{report}");
+    assert_eq!(rows.len(), 8, "{report}");
     for row in rows {
         assert_eq!(row["points"][0]["refused_percent"], 0.0, "{row}");
     }

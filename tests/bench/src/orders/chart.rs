@@ -86,7 +86,6 @@ fn line(way: Way) -> (ShapeStyle, u32, u32) {
         Way::XaCluster => (green, dashed),
         Way::AtProxy => (RGBColor(86, 180, 233), solid),
         Way::Held => (RGBColor(230, 159, 0), solid),
-        Way::HeldReadsWait => (RGBColor(230, 159, 0), dashed),
         Way::Seata => (RGBColor(213, 94, 0), solid),
         Way::SeataOnAccede => (RGBColor(204, 121, 167), solid),
     };

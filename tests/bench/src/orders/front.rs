@@ -1,13 +1,18 @@
 //! The shop's front-end service in Rust, which calls the three services of an order one after
 //! another.
 
-use std::{fmt::Display, sync::Arc, time::Duration};
+use std::{convert::identity, fmt::Display, sync::Arc, time::Duration};
 
 use accede_tm_client::{CommitError, Options, TransactionClient, propagate};
 use axum::{Json, Router, extract::State, routing::post};
 use reqwest::{Client, RequestBuilder, StatusCode, header::HeaderMap};
 
-use super::{hand_written::Decisions, package::Package, way::Way, workload::Order};
+use super::{
+    hand_written::Decisions,
+    package::{self, Package},
+    way::Way,
+    workload::Order,
+};
 
 /// The status of an order that was rolled back.
 pub(super) const REFUSED: StatusCode = StatusCode::CONFLICT;
@@ -89,24 +94,26 @@ async fn place_order(
     Json(order): Json<Order>,
 ) -> Result<(), Failure> {
     match &front.atomicity {
-        Atomicity::None => front.call_all(&order, "", HeaderMap::new()).await,
+        Atomicity::None => front.call_all(&order, "", identity).await,
         Atomicity::ByHand(decisions) => {
             let prepared = front
-                .call_all(&order, &format!("/prepare/{}", order.id), HeaderMap::new())
+                .call_all(&order, &format!("/prepare/{}", order.id), identity)
                 .await;
             decisions.finish(order.id, prepared).await
         }
         Atomicity::Package(package) => {
-            package
-                .run(|headers| front.call_all(&order, "", headers))
-                .await
+            let work = |xid| front.call_all(&order, "", move |call| package::join(call, xid));
+            package.run(work).await
         }
         Atomicity::Library(transactions) => {
             let options = Options::new("order").timeout(TIMEOUT);
             let transaction = transactions.begin(options).await.map_err(refused)?;
-            let mut headers = HeaderMap::new();
-            propagate::write(&mut headers, Some(transaction.context()));
-            if let Err(failure) = front.call_all(&order, "", headers).await {
+            let join = |call: RequestBuilder| {
+                let mut headers = HeaderMap::new();
+                propagate::write(&mut headers, Some(transaction.context()));
+                call.headers(headers)
+            };
+            if let Err(failure) = front.call_all(&order, "", join).await {
                 transaction.rollback(&failure.1).await.map_err(unknown)?;
                 return Err(failure);
             }
@@ -120,12 +127,18 @@ async fn place_order(
 }
 
 impl Front {
-    async fn call_all(&self, order: &Order, path: &str, headers: HeaderMap) -> Result<(), Failure> {
+    /// `join` adds the transaction's headers to each call anew, because each needs an id of its own.
+    async fn call_all(
+        &self,
+        order: &Order,
+        path: &str,
+        join: impl Fn(RequestBuilder) -> RequestBuilder,
+    ) -> Result<(), Failure> {
         for call in &order.calls {
             let request = self
                 .client
                 .post(format!("{}{path}", self.services[call.service]));
-            send(request.headers(headers.clone()).json(&call.statements)).await?;
+            send(join(request).json(&call.statements)).await?;
         }
         Ok(())
     }

@@ -2,7 +2,8 @@
 //! wait for the coordinator to begin one.
 
 use accede_proto::{XID_HEADER, Xid};
-use reqwest::{Client, header::HeaderMap};
+use accede_tm_client::propagate::CALL_HEADER;
+use reqwest::{Client, RequestBuilder};
 use serde_json::{Value, json};
 
 use super::front::{Failure, TIMEOUT, refused, unknown};
@@ -12,9 +13,17 @@ pub(super) struct Package {
     pub(super) coordinator: String,
 }
 
+/// Adds the XID to a call, and the id by which the called service would recognize a repeat.
+pub(super) fn join(request: RequestBuilder, xid: Xid) -> RequestBuilder {
+    let call = format!("{:016x}", rand::random::<u64>());
+    request
+        .header(XID_HEADER, xid.to_string())
+        .header(CALL_HEADER, call)
+}
+
 impl Package {
-    /// Begins a transaction, passes the headers that carry it to `work`, and commits if that succeeds.
-    pub(super) async fn run<F>(&self, work: impl FnOnce(HeaderMap) -> F) -> Result<(), Failure>
+    /// Begins a transaction, passes its XID to `work`, and commits if that succeeds.
+    pub(super) async fn run<F>(&self, work: impl FnOnce(Xid) -> F) -> Result<(), Failure>
     where
         F: Future<Output = Result<(), Failure>>,
     {
@@ -25,9 +34,7 @@ impl Package {
             .as_str()
             .and_then(|xid| Xid::from_u64(xid.parse().ok()?));
         let xid = xid.ok_or_else(|| refused(&begun))?;
-        let mut headers = HeaderMap::new();
-        headers.insert(XID_HEADER, xid.to_string().parse().map_err(refused)?);
-        if let Err(failure) = work(headers).await {
+        if let Err(failure) = work(xid).await {
             let request = json!({"xid": decimal, "reason": "a service has failed"});
             self.call("RollBack", &request).await.map_err(unknown)?;
             return Err(failure);

@@ -62,7 +62,7 @@ pub(crate) async fn run(options: &Options) -> anyhow::Result<()> {
     } = options;
     let (routes, _agent) = match way {
         _ if name == "front" => (front::routes(*way, decider, reaches).await?, None),
-        Way::Plain | Way::AtProxy | Way::Held | Way::HeldReadsWait => {
+        Way::Plain | Way::AtProxy | Way::Held => {
             (without_agent(pool().connect(reaches).await?), None)
         }
         Way::XaByHand => (hand_written::routes(reaches).await?, None),

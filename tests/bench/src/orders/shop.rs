@@ -19,7 +19,7 @@ use super::{
     way::{Decider, Way},
     workload::SERVICES,
 };
-use crate::child::Running;
+use crate::child::{AT_SAFETY_LEVEL, Running};
 
 pub(super) struct Shop {
     pub(super) way: Way,
@@ -77,13 +77,11 @@ impl Shop {
             vec![start("the shop in Java", front, argv).await?]
         } else {
             let program = std::env::current_exe()?.display().to_string();
-            // `Running` removes Accede's variables, but the cost of the level is worth measuring.
-            let level = std::env::var("ACCEDE_SAFETY").unwrap_or_default();
-            let level = format!("ACCEDE_SAFETY={level}");
+            // A service without an agent asks there whether it may run a call.
+            let coordinator = format!("ACCEDE_COORDINATOR={decider}");
             let in_rust = |name: &'static str, port: u16, reaches: &str| {
                 let argv = [
-                    "env",
-                    &level,
+                    &coordinator,
                     &program,
                     "shop",
                     &way.to_string(),
@@ -92,7 +90,8 @@ impl Shop {
                     &decider,
                     reaches,
                 ];
-                start(name, port, argv.map(str::to_owned).into())
+                let argv = AT_SAFETY_LEVEL.into_iter().chain(argv);
+                start(name, port, argv.map(str::to_owned).collect())
             };
             let mut processes = Vec::new();
             for ((name, port), database) in SERVICES.into_iter().zip(ports).zip(&databases) {
@@ -138,7 +137,8 @@ async fn start_proxy(
         "proxy {url} {mode} --coordinator {coordinator} --listen 127.0.0.1:{port} --lock-wait {}s",
         LOCK_WAIT.as_secs()
     );
-    let mut argv = vec![accede.display().to_string()];
+    let mut argv = AT_SAFETY_LEVEL.map(str::to_owned).to_vec();
+    argv.push(accede.display().to_string());
     argv.extend(flags.split(' ').map(str::to_owned));
     url.set_host(Some("127.0.0.1"))?;
     url.set_port(Some(port))

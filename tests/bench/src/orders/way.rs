@@ -27,8 +27,6 @@ pub(super) enum Way {
     AtProxy,
     /// Held sessions in a proxy beside each service, on one node.
     Held,
-    /// The same with --reads wait.
-    HeldReadsWait,
     /// Three local transactions in Java, not atomic.
     JavaPlain,
     /// Seata's AT with its Java client 2.6.0, on its server 2.0.0 with a PostgreSQL store.
@@ -93,7 +91,6 @@ impl Way {
             | Self::Xa
             | Self::AtProxy
             | Self::Held
-            | Self::HeldReadsWait
             | Self::SeataOnAccede => Decider::Node,
             Self::AtCluster | Self::XaCluster => Decider::Cluster,
             Self::Seata => Decider::Seata,
@@ -105,7 +102,6 @@ impl Way {
         match self {
             Self::AtProxy => Some("--mode at"),
             Self::Held => Some("--mode held"),
-            Self::HeldReadsWait => Some("--mode held --reads wait"),
             _ => None,
         }
     }

@@ -212,7 +212,7 @@ async fn connect_and_read(url: &str) -> anyhow::Result<MySqlConnection> {
     Ok(connection)
 }
 
-async fn connect(url: &str) -> anyhow::Result<MySqlConnection> {
+pub(super) async fn connect(url: &str) -> anyhow::Result<MySqlConnection> {
     Ok(MySqlConnection::connect(&without_tls(url)).await?)
 }
 

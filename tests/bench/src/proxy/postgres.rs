@@ -178,9 +178,9 @@ async fn branches(bench: &Bench<'_>, proxy: &Proxy, clients: u32) -> anyhow::Res
 
 async fn copy(url: &str) -> anyhow::Result<()> {
     let mut connection = connect(url).await?;
-    raw_sql("BEGIN; CREATE TEMP TABLE sink (line text)")
-        .execute(&mut connection)
-        .await?;
+    for statement in ["BEGIN", "CREATE TEMP TABLE sink (line text)"] {
+        raw_sql(statement).execute(&mut connection).await?;
+    }
     let megabyte = ("x".repeat(999) + "\n").repeat(1_000);
     let mut input = connection
         .copy_in_raw("COPY sink FROM STDIN WHERE false")
