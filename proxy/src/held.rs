@@ -9,6 +9,7 @@ mod host;
 mod link;
 mod peers;
 mod pool;
+mod shapes;
 
 use std::{
     collections::{HashMap, HashSet},
@@ -53,6 +54,7 @@ pub(crate) struct Holder {
     options: Options,
     pool: Pool,
     catalogs: Catalogs,
+    shapes: shapes::Shapes,
     texts: TextCache<Vec<Part>>,
     peers: Peers,
     /// The XIDs whose session is held here, or whose holder is being looked up.
@@ -86,6 +88,7 @@ impl Holder {
         let holder = Self {
             config: held.clone(),
             catalogs: Catalogs::new(&options),
+            shapes: shapes::Shapes::default(),
             options,
             pool: Pool::new(held, retirement(pool)),
             texts: TextCache::new(),

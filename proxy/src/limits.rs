@@ -94,6 +94,9 @@ pub(crate) const MAX_WAITING_STATEMENTS: usize = 10_000;
 /// With `--reads wait`, how many SELECTs of one query are checked for undecided rows.
 pub(crate) const MAX_SELECTS: usize = 32;
 
+/// With `--reads wait`, for how many shapes of reads the proxy remembers whether they are cheap.
+pub(crate) const MAX_SHAPES: usize = 16_384;
+
 /// How long a local transaction that has only read can be idle before another connection of its XID
 /// may use the held session.
 pub(crate) const READER_IDLE: Duration = Duration::from_millis(50);

@@ -8,7 +8,7 @@ use std::{
 use accede_proto::Xid;
 use accede_proxy_wire::{
     ErrorResponse, Rows,
-    held::{Advisory, Catalog, Effects, Options, Server, Undecided, undecided_query},
+    held::{Advisory, Catalog, Effects, Ended, Options, Server, Undecided, undecided_query},
 };
 use accede_rm_agent::proxied::Functions;
 use parking_lot::Mutex;
@@ -25,19 +25,20 @@ use crate::{
     upstream::Upstream,
 };
 
-/// Prepares a query whose result changes when a function, constraint or view is created. The lock
-/// timeout is for `pg_get_functiondef`, which locks the tables in a function's parsed body.
+/// Prepares a query whose result changes when a function, constraint, view or policy is created. The
+/// lock timeout is for `pg_get_functiondef`, which locks the tables in a function's parsed body.
 const PREPARE_NEWEST: &str = "SET client_encoding = UTF8; SET lock_timeout = 50; SET jit = off;
+    SET plan_cache_mode = force_generic_plan;
     PREPARE newest AS
     SELECT (SELECT max(oid) FROM pg_catalog.pg_proc), (SELECT max(oid) FROM pg_catalog.pg_constraint),
-           (SELECT max(oid) FROM pg_catalog.pg_rewrite)";
+           (SELECT max(oid) FROM pg_catalog.pg_rewrite), (SELECT max(oid) FROM pg_catalog.pg_policy)";
 
 /// Returns:
 /// 1. whether a constraint is deferrable but begins as immediate;
 /// 2. whether any is deferrable, apart from the outbox's trigger, which every database has;
 /// 3. whether a default, a check or a policy takes an advisory lock for the session, with one of the
 ///    built-in functions whose oids are 2880 to 2889;
-/// 4. numbers that change with any function or view.
+/// 4. numbers that change with any function, view or policy.
 const SUMMARY: &str = "
     SELECT count(*) FILTER (WHERE NOT condeferred) > 0, count(*) > 0,
            EXISTS (SELECT FROM (SELECT adbin::text FROM pg_catalog.pg_attrdef
@@ -45,7 +46,8 @@ const SUMMARY: &str = "
                      UNION ALL SELECT concat(polqual, polwithcheck) FROM pg_catalog.pg_policy) parsed(tree)
                    WHERE tree LIKE '%:funcid 288_ %'),
            (SELECT sum(xmin::text::int8) FROM pg_catalog.pg_proc WHERE oid >= 16384),
-           (SELECT sum(xmin::text::int8) FROM pg_catalog.pg_rewrite WHERE oid >= 16384)
+           (SELECT sum(xmin::text::int8) FROM pg_catalog.pg_rewrite WHERE oid >= 16384),
+           (SELECT sum(xmin::text::int8) FROM pg_catalog.pg_policy)
     FROM pg_catalog.pg_constraint WHERE condeferrable AND conname <> 'accede_outbox_order'";
 
 /// The name, kind and body of each function. Of a parsed body, the names that it calls are enough,
@@ -73,7 +75,8 @@ const HAS_WRITERS: &str = "
     EXISTS (SELECT FROM pg_catalog.pg_stat_activity WHERE datname = current_database() AND backend_xid IS NOT NULL)
     OR EXISTS (SELECT FROM pg_catalog.pg_prepared_xacts WHERE database = current_database())";
 
-/// The volatile functions, except those without effects, and the views that call one.
+/// The volatile functions, except those without effects, the views that call one, and the relations
+/// that give no evidence. Some views of `information_schema` have names that tables often have too.
 const VOLATILE: &str = r"
     WITH RECURSIVE functions AS (
       SELECT oid, proname FROM pg_catalog.pg_proc
@@ -85,12 +88,19 @@ const VOLATILE: &str = r"
       SELECT r.ev_class FROM views JOIN pg_catalog.pg_depend d ON d.refobjid = views.ev_class
       JOIN pg_catalog.pg_rewrite r ON r.oid = d.objid AND r.ev_type = '1')
     SELECT 'function', proname FROM functions
-    UNION SELECT 'view', relname FROM views JOIN pg_catalog.pg_class ON oid = ev_class";
+    UNION SELECT 'view', relname FROM views JOIN pg_catalog.pg_class ON oid = ev_class
+    UNION SELECT 'no evidence', relname FROM pg_catalog.pg_class WHERE relkind IN ('v', 'f')
+      AND (oid >= 16384 OR relname NOT IN (SELECT relname FROM pg_catalog.pg_class WHERE relkind IN ('r', 'p')))
+    UNION SELECT 'no evidence', relname FROM pg_catalog.pg_policy JOIN pg_catalog.pg_class c ON c.oid = polrelid
+      WHERE polqual::text LIKE '%:relid %' OR EXISTS (
+        SELECT FROM regexp_matches(polqual::text, ':funcid (\d+)', 'g') id WHERE id[1]::oid IN (SELECT oid FROM functions))";
 
 pub(super) struct Catalogs {
     /// Present if reads wait.
     undecided_query: Option<String>,
     undecided: Mutex<Arc<Undecided>>,
+    /// What had ended at the last refresh, and when that began.
+    ended: Mutex<Option<(Arc<Ended>, Instant)>>,
     current: Mutex<Arc<Catalog>>,
     reader: tokio::sync::Mutex<Option<Reader>>,
 }
@@ -102,6 +112,18 @@ struct Reader {
     read: Instant,
     /// When the last check was sent.
     checked: Instant,
+    /// When the last check for undecided writers was sent.
+    writers_checked: Option<Instant>,
+    /// Only this session's answers add up: after a failover, the same ids may be assigned again.
+    ended: Arc<Ended>,
+}
+
+/// What a refresh must find out.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Wanted {
+    Catalog,
+    /// Also the undecided writers, which costs more the more locks the server has.
+    Writers,
 }
 
 impl Catalogs {
@@ -109,6 +131,7 @@ impl Catalogs {
         Self {
             undecided_query: options.reads_wait.then(|| undecided_query(options)),
             undecided: Mutex::default(),
+            ended: Mutex::default(),
             current: Mutex::default(),
             reader: tokio::sync::Mutex::default(),
         }
@@ -161,26 +184,59 @@ impl Catalogs {
         pool: &Pool,
         upstream: &Upstream,
     ) -> Result<(), ErrorResponse> {
-        self.refresh_since(clock::now(), pool, upstream).await
+        self.refresh_since(clock::now(), Wanted::Catalog, pool, upstream)
+            .await
+    }
+
+    /// Also refreshes the undecided writers, unless that was done after the moment `since`.
+    pub(super) async fn refresh_undecided(
+        &self,
+        since: Instant,
+        pool: &Pool,
+        upstream: &Upstream,
+    ) -> Result<(), ErrorResponse> {
+        self.refresh_since(since, Wanted::Writers, pool, upstream)
+            .await
+    }
+
+    /// What had ended at some moment after `since`, and not long ago.
+    pub(super) async fn ended(
+        &self,
+        since: Instant,
+        pool: &Pool,
+        upstream: &Upstream,
+    ) -> Option<Arc<Ended>> {
+        let since = since.max(clock::now().checked_sub(CATALOG_MAX_AGE)?);
+        let recent = || self.ended.lock().clone().filter(|(_, at)| *at > since);
+        if recent().is_none() {
+            let refresh = self.refresh_since(since, Wanted::Catalog, pool, upstream);
+            Box::pin(refresh).await.ok()?;
+        }
+        recent().map(|(ended, _)| ended)
     }
 
     /// Like [`refresh`](Self::refresh), but any check after the moment `asked` is enough.
-    pub(super) async fn refresh_since(
+    async fn refresh_since(
         &self,
         asked: Instant,
+        wanted: Wanted,
         pool: &Pool,
         upstream: &Upstream,
     ) -> Result<(), ErrorResponse> {
         let refresh = async {
             let mut slot = self.reader.lock().await;
-            if slot.as_ref().is_some_and(|reader| reader.checked > asked) {
+            let checked = slot.as_ref().and_then(|reader| match wanted {
+                Wanted::Catalog => Some(reader.checked),
+                Wanted::Writers => reader.writers_checked,
+            });
+            if checked > Some(asked) {
                 return Ok(());
             }
             // The reader leaves its slot while it is used, so that an interrupted query drops it.
             if let Some(mut reader) = slot.take()
                 && !pool.retirement.includes(reader.checked)
                 && link::responds(&mut reader.server, reader.checked).await
-                && self.check(&mut reader).await.is_ok()
+                && self.check(&mut reader, wanted).await.is_ok()
             {
                 *slot = Some(reader);
                 return Ok(());
@@ -189,7 +245,8 @@ impl Catalogs {
             link::ask(&mut server, PREPARE_NEWEST).await?;
             if let Some(query) = &self.undecided_query {
                 let prepare = format!(
-                    "PREPARE undecided AS {query}; PREPARE undecided_if_any AS {query} WHERE {HAS_WRITERS}"
+                    "PREPARE undecided AS {query}; PREPARE undecided_if_any AS {query} WHERE {HAS_WRITERS}; {}",
+                    Ended::prepare()
                 );
                 link::ask(&mut server, &prepare).await?;
             }
@@ -199,8 +256,10 @@ impl Catalogs {
                 summary: Rows::new(),
                 read: asked,
                 checked: asked,
+                writers_checked: None,
+                ended: Arc::default(),
             };
-            self.check(&mut reader).await?;
+            self.check(&mut reader, wanted).await?;
             *slot = Some(reader);
             Ok(())
         };
@@ -209,24 +268,45 @@ impl Catalogs {
             .map_err(|_| server_lost())?
     }
 
-    async fn check(&self, reader: &mut Reader) -> Result<(), ErrorResponse> {
-        let now = clock::now();
-        let questions = match self.undecided_query {
-            Some(_) if self.undecided().is_empty() => "EXECUTE newest; EXECUTE undecided_if_any",
-            // There are probably writers again, so asking for them first would only add work.
-            Some(_) => "EXECUTE newest; EXECUTE undecided",
-            None => "EXECUTE newest",
-        };
-        let mut newest = link::ask(&mut reader.server, questions).await?;
-        let mut undecided = Undecided::new();
-        for [table, xid] in newest.iter().skip(1).filter_map(|row| row.first_chunk()) {
-            undecided
-                .entry(table.clone())
-                .or_default()
-                .extend(xid.parse::<Xid>());
+    /// Asks for the newest objects, and in the same round trip for what waiting reads need.
+    async fn ask_newest(
+        &self,
+        reader: &mut Reader,
+        wanted: Wanted,
+        now: Instant,
+    ) -> Result<Rows, ErrorResponse> {
+        if self.undecided_query.is_none() {
+            return link::ask(&mut reader.server, "EXECUTE newest").await;
         }
-        *self.undecided.lock() = Arc::new(undecided);
-        newest.truncate(1);
+        let writers = match wanted {
+            Wanted::Catalog => "",
+            Wanted::Writers if self.undecided().is_empty() => "EXECUTE undecided_if_any",
+            // There are probably writers again, so asking for them first would only add work.
+            Wanted::Writers => "EXECUTE undecided",
+        };
+        let questions = format!("EXECUTE newest; {}; {writers}", reader.ended.question());
+        let mut rows = link::ask(&mut reader.server, &questions).await?;
+        let ended = rows.get(1).and_then(|row| reader.ended.updated(row));
+        reader.ended = Arc::new(ended.unwrap_or_default());
+        *self.ended.lock() = Some((Arc::clone(&reader.ended), now));
+        if wanted == Wanted::Writers {
+            let mut undecided = Undecided::new();
+            for [table, xid] in rows.iter().skip(2).filter_map(|row| row.first_chunk()) {
+                undecided
+                    .entry(table.clone())
+                    .or_default()
+                    .extend(xid.parse::<Xid>());
+            }
+            *self.undecided.lock() = Arc::new(undecided);
+            reader.writers_checked = Some(now);
+        }
+        rows.truncate(1);
+        Ok(rows)
+    }
+
+    async fn check(&self, reader: &mut Reader, wanted: Wanted) -> Result<(), ErrorResponse> {
+        let now = clock::now();
+        let newest = self.ask_newest(reader, wanted, now).await?;
         if newest != reader.newest || now - reader.read > CATALOG_MAX_AGE {
             let summary = link::ask(&mut reader.server, SUMMARY).await?;
             if summary != reader.summary {
@@ -267,10 +347,10 @@ impl Catalogs {
 
 fn add_volatile(catalog: &mut Catalog, rows: &Rows) {
     for [kind, name] in rows.iter().filter_map(|row| row.first_chunk()) {
-        if kind == "view" {
-            catalog.volatile_views.push(name.clone());
-        } else {
-            catalog.volatile_functions.insert(name.clone());
+        match kind.as_str() {
+            "view" => catalog.volatile_views.push(name.clone()),
+            "function" => drop(catalog.volatile_functions.insert(name.clone())),
+            _ => drop(catalog.without_evidence.insert(name.clone())),
         }
     }
 }

@@ -46,7 +46,11 @@ pub fn split(bytes: &Bytes, reads_wait: bool) -> Vec<Part> {
         let only_queries = sql.access < Access::Write && !sql.effects.locks_rows;
         let is_bounded = parts.len() < MAX_WAITING_STATEMENTS && !statement.reader.is_abridged();
         if reads_wait && only_queries && is_bounded {
-            sql.query = query::read(statement.tokens(), &text[span.clone()]);
+            sql.query = query::read(
+                statement.tokens(),
+                &text[span.clone()],
+                sql.access == Access::Read,
+            );
         }
         if sql.effects.locks_rows && sql.access < Access::Write && is_bounded {
             sql.locking = query::locking(statement.tokens(), &text[span.clone()]);

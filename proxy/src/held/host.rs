@@ -11,7 +11,7 @@ use std::{
 use accede_proto::Xid;
 use accede_proxy_wire::{
     ErrorResponse, codes,
-    held::{Catalog, Claim, Entry, Event, Host, Kind, Part, Pipe, Undecided, Wait},
+    held::{Catalog, Claim, Ended, Entry, Event, Host, Kind, Part, Pipe, Undecided, Wait},
     loss::Loss,
 };
 use accede_rm_agent::proxied::held::Deadlock;
@@ -237,13 +237,24 @@ impl Host for ClientHost<'_> {
 
     async fn undecided(&self, since: Instant) -> Arc<Undecided> {
         let Holder { catalogs, pool, .. } = &**self.holder;
-        if let Err(error) = catalogs
-            .refresh_since(since, pool, &self.shared.upstream)
-            .await
-        {
+        let refreshed = catalogs.refresh_undecided(since, pool, &self.shared.upstream);
+        if let Err(error) = refreshed.await {
             tracing::warn!(%error, "cannot see the undecided writers, so a read may not wait for them");
         }
         catalogs.undecided()
+    }
+
+    async fn ended(&self, since: Instant) -> Option<Arc<Ended>> {
+        let Holder { catalogs, pool, .. } = &**self.holder;
+        catalogs.ended(since, pool, &self.shared.upstream).await
+    }
+
+    fn wants_evidence(&self, shape: u64) -> bool {
+        self.is_own_database && self.holder.shapes.wants_evidence(shape)
+    }
+
+    fn note_simple_read(&self, shape: u64, pause: u32) {
+        self.holder.shapes.note_read(shape, pause);
     }
 
     fn set_cancel_key(&mut self, key: &[u8]) {

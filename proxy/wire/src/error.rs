@@ -74,6 +74,20 @@ impl ErrorResponse {
         self.field(b'V').or_else(|| self.field(b'S')) != Some("ERROR")
     }
 
+    /// Moves the error's position in its statement back by this many characters.
+    pub(crate) fn moved_back(self, distance: usize) -> Self {
+        let position = self.field(b'P').and_then(|text| text.parse::<usize>().ok());
+        let Some(position) = position.and_then(|position| position.checked_sub(distance)) else {
+            return self;
+        };
+        let moved = format!("P{position}");
+        let fields = self.0.split(|&byte| byte == 0).map(|field| match field {
+            [b'P', ..] => moved.as_bytes(),
+            _ => field,
+        });
+        Self(Vec::from_iter(fields).join(&0).into())
+    }
+
     /// Appends this error to `output` as an ErrorResponse message.
     pub fn write(&self, output: &mut BytesMut) {
         message::write(output, backend::ERROR_RESPONSE, &[&self.0]);

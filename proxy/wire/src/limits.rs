@@ -44,6 +44,24 @@ pub(crate) const SERVER_GRACE: Duration = Duration::from_secs(1);
 /// names of a client's settings, so their number needs a bound.
 pub(crate) const MAX_COMMANDS: usize = 100;
 
+/// How many of the clients' prepared statements a server also keeps with a column for their evidence.
+pub(crate) const MAX_SIMPLE_READS: usize = 256;
+
+/// How many rows a read can return or aggregate, and still count as small enough to be run twice.
+pub(crate) const MAX_EVIDENCE_ROWS: u64 = 1000;
+
+/// How long such a read can take. The evidence of a slower one may cost more than it saves.
+pub(crate) const MAX_EVIDENCE_TIME: Duration = Duration::from_millis(10);
+
+/// How many reads of a shape run without evidence after a large or failed one.
+pub(crate) const LONGEST_EVIDENCE_PAUSE: u32 = 1000;
+
+/// The same after a read whose evidence was in doubt. A row can stay in doubt until it is next locked.
+pub(crate) const DOUBT_PAUSE: u32 = 4;
+
+/// How many new transaction ids, and how many running ones, the server is asked about at a time.
+pub(crate) const MAX_EXAMINED_IDS: usize = 1000;
+
 /// The length up to which SQL without parameters counts as a fixed command, such as
 /// `SAVEPOINT accede`, whose prepared statement is reused.
 pub(crate) const COMMAND_BYTES: usize = 32;

@@ -156,10 +156,15 @@ pub(crate) fn parameter_values(body: &[u8]) -> Option<&[u8]> {
     let rest = rest.get(2 * usize::from(u16::from_be_bytes(*formats))..)?;
     let (count, mut rest) = rest.split_first_chunk()?;
     for _ in 0..u16::from_be_bytes(*count) {
-        let (length, value) = rest.split_first_chunk()?;
-        rest = value.get(usize::try_from(i32::from_be_bytes(*length)).unwrap_or(0)..)?;
+        rest = after_value(rest)?;
     }
     Some(&body[..body.len() - rest.len()])
+}
+
+/// Skips the first value of a Bind or a DataRow, and its length.
+pub(crate) fn after_value(values: &[u8]) -> Option<&[u8]> {
+    let (length, rest) = values.split_first_chunk()?;
+    rest.get(usize::try_from(i32::from_be_bytes(*length)).unwrap_or(0)..)
 }
 
 /// The columns of a DataRow in text format. NULL is read as an empty string.

@@ -2,9 +2,12 @@
 //!
 //! A mistake here costs a wait, but cannot fail the query: the server then rejects only its probe.
 
-use std::ops::Range;
+use std::{
+    hash::{DefaultHasher, Hash as _, Hasher as _},
+    ops::Range,
+};
 
-use accede_proxy_wire::held::{Locking, Query, Select};
+use accede_proxy_wire::held::{Locking, Query, Select, Simple};
 use accede_rm_agent::proxied::{Token, Tokens};
 
 use super::span_of;
@@ -13,8 +16,14 @@ use crate::limits::MAX_SELECTS;
 /// The words that can follow a table in FROM, instead of an alias.
 const AFTER_TABLE: &str = "join inner left right full cross natural on using tablesample";
 
-/// Reads a statement that neither writes nor locks. `text` is its own.
-pub(super) fn read(tokens: Tokens<'_>, text: &str) -> Option<Query> {
+/// The words with which a result depends on rows that it neither shows nor counts. Those of `min` and
+/// `max` are found in an index, whereas their evidence would have to read them all.
+const NOT_SIMPLE: &str =
+    "select union intersect except distinct group having window over offset min max";
+
+/// Reads a statement that neither writes nor locks. `text` is its own. `only_reads` means that it is a
+/// SELECT that calls no unknown function.
+pub(super) fn read(tokens: Tokens<'_>, text: &str, only_reads: bool) -> Option<Query> {
     let tokens = match tokens.is(0, "declare") {
         true => tokens.from(tokens.find("for")? + 1),
         false => tokens,
@@ -28,6 +37,30 @@ pub(super) fn read(tokens: Tokens<'_>, text: &str) -> Option<Query> {
     (!selects.is_empty()).then(|| Query {
         span: span_of(tokens.0, text),
         selects,
+        simple: only_reads.then(|| simple(tokens)).flatten(),
+    })
+}
+
+/// Reads a SELECT that may be able to bring its own evidence.
+fn simple(tokens: Tokens<'_>) -> Option<Simple> {
+    let (mut shape, mut is_aggregate) = (DefaultHasher::new(), false);
+    for (index, token) in tokens.0.iter().enumerate().skip(1) {
+        match token {
+            Token::Word(_) if token.is(NOT_SIMPLE) => return None,
+            Token::Word(word) => word.hash(&mut shape),
+            Token::Other(name) if name.starts_with('"') => name.hash(&mut shape),
+            Token::Other("(") => {
+                let function = tokens.name(index - 1);
+                is_aggregate |= matches!(function.as_deref(), Some("count" | "sum" | "avg"));
+            }
+            _ => {}
+        }
+    }
+    // The result of an aggregate does not show its size, and that of a whole table is rarely small.
+    let is_bounded = !is_aggregate || keyword(tokens, "where").is_some();
+    (is_bounded && !tokens.from(1).skip("all").is(0, "from")).then(|| Simple {
+        shape: shape.finish(),
+        is_aggregate,
     })
 }
 

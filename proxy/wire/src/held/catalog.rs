@@ -2,7 +2,7 @@
 
 use std::collections::{HashMap, HashSet};
 
-use super::{Effects, Sql, sql::mentions};
+use super::{Effects, Select, Sql, sql::mentions};
 
 /// What is known about the database.
 #[derive(Debug, Default)]
@@ -22,9 +22,18 @@ pub struct Catalog {
     pub volatile_functions: HashSet<String>,
     /// The views that call one, at any depth.
     pub volatile_views: Vec<String>,
+    /// The views and foreign tables, which have no `xmax`, and the tables whose row-level security
+    /// may call a volatile function, which must not run twice.
+    pub without_evidence: HashSet<String>,
 }
 
 impl Catalog {
+    /// Whether all tables of a SELECT can give [evidence](super::evidence).
+    pub(super) fn gives_evidence(&self, select: &Select) -> bool {
+        let mut names = select.tables.iter().map(|(name, _)| name);
+        !names.any(|name| self.without_evidence.contains(name))
+    }
+
     /// Whether this part of a statement can run a second time without any effect.
     pub(super) fn may_repeat(&self, sql: &Sql, part: &[u8]) -> bool {
         let functions = sql.calls.iter().filter(|name| self.may_have_effects(name));

@@ -15,11 +15,12 @@ mod place;
 mod reads;
 mod responses;
 mod row_locks;
+mod simple_reads;
 mod state;
 mod suspend;
 mod work;
 
-use std::{collections::HashMap, sync::Arc};
+use std::{collections::HashMap, sync::Arc, time::Instant};
 
 use accede_proto::Xid;
 
@@ -145,6 +146,9 @@ pub struct Connection<'a, H: Host> {
     has_own_sequences: bool,
     /// The client has worked under an XID since it last used its own session.
     has_been_away: bool,
+    /// When the client logged in, or last ended a transaction that may have locked rows on its own
+    /// session. It is likely to read those rows next, so the proxy should know of that end.
+    unlocked_at: Instant,
     batch: Batch,
 }
 
@@ -170,6 +174,7 @@ impl<'a, H: Host> Connection<'a, H> {
         own.settings = Some(0);
         Self {
             id: host.new_id(),
+            unlocked_at: host.now(),
             host,
             options,
             client: Pipe::new(client),

@@ -9,7 +9,7 @@ use std::{
 use accede_proto::Xid;
 use bytes::Bytes;
 
-use super::{Branch, Catalog, Claim, Part, Pipe, Server, Undecided};
+use super::{Branch, Catalog, Claim, Ended, Part, Pipe, Server, Undecided};
 use crate::{ErrorResponse, loss::Loss};
 
 /// The surroundings of one client's [`Connection`](super::Connection).
@@ -42,6 +42,16 @@ pub trait Host: Send {
 
     /// The undecided writers of each table, at any proxy, as of some moment after `since`.
     fn undecided(&self, since: Instant) -> impl Future<Output = Arc<Undecided>> + Send;
+
+    /// The transactions that had ended at some moment after `since`, if the server has said.
+    fn ended(&self, since: Instant) -> impl Future<Output = Option<Arc<Ended>>> + Send;
+
+    /// Whether the last reads of this [shape](super::Simple::shape) were cheap enough to risk running
+    /// the next one twice.
+    fn wants_evidence(&self, shape: u64) -> bool;
+
+    /// Notes a read of this shape, after which at least `pause` cheap ones must run without evidence.
+    fn note_simple_read(&self, shape: u64, pause: u32);
 
     /// Notes the key with which the client cancels its statements.
     fn set_cancel_key(&mut self, key: &[u8]);

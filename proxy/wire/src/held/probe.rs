@@ -1,4 +1,5 @@
-//! The SQL with which a read waits for the undecided writers of its rows.
+//! The SQL with which a read waits for the undecided writers of its rows, unless its own
+//! [evidence](super::evidence) shows that there are none.
 //!
 //! 1. [`undecided_query`] finds the tables that held or prepared branches have written. Most reads
 //!    end here.
@@ -13,7 +14,7 @@ use std::{
 
 use accede_proto::Xid;
 
-use super::{Catalog, Options, Sql, settings::literal};
+use super::{Catalog, Options, Simple, Sql, settings::literal};
 
 /// The undecided global transactions that have written each table, by the table's name.
 pub type Undecided = HashMap<String, BTreeSet<Xid>>;
@@ -25,6 +26,8 @@ pub struct Query {
     pub span: Range<usize>,
     /// The SELECTs in it that read tables, at any depth.
     pub selects: Vec<Select>,
+    /// Present if the query can bring its own evidence.
+    pub simple: Option<Simple>,
 }
 
 /// One SELECT of a [`Query`].

@@ -81,6 +81,8 @@ pub(super) enum Parsed {
     Client(Arc<Prepared>),
     /// One of the proxy's recurring statements, whose name is a hash of its text.
     Command,
+    /// A client's statement, with the column for its [evidence](super::evidence).
+    Evidence(Arc<Prepared>),
     /// Anything or nothing, for example because its Parse may have been skipped.
     Unknown,
 }

@@ -11,7 +11,9 @@ use std::{
 use accede_proto::Xid;
 use accede_proxy_wire::{
     ErrorResponse, codes,
-    held::{Branch, Catalog, Claim, Entry, Event, Host, Part, Pipe, Server, Undecided, Wait},
+    held::{
+        Branch, Catalog, Claim, Ended, Entry, Event, Host, Part, Pipe, Server, Undecided, Wait,
+    },
     loss::Loss,
 };
 use bytes::{Bytes, BytesMut};
@@ -159,6 +161,16 @@ impl<'a> Host for ModelHost<'a> {
         let writers = open.filter_map(|(xid, _)| Xid::from_u64(*xid));
         Arc::new([(sql::TABLE.to_owned(), writers.collect())].into())
     }
+
+    async fn ended(&self, _: Instant) -> Option<Arc<Ended>> {
+        Some(Arc::default())
+    }
+
+    fn wants_evidence(&self, _: u64) -> bool {
+        true
+    }
+
+    fn note_simple_read(&self, _: u64, _: u32) {}
 
     fn set_cancel_key(&mut self, _: &[u8]) {}
 

@@ -139,6 +139,10 @@ impl Session {
                 }
                 self.send(CLOSE_COMPLETE, &[]);
             }
+            // Only a read with evidence has a description, which is just long enough for that column.
+            (frontend::DESCRIBE, b"Paccede") => {
+                self.send(ROW_DESCRIPTION, &[&[0, 1][..], &[0; 34]].concat());
+            }
             (frontend::DESCRIBE, _) => self.send(NO_DATA, &[]),
             _ => {}
         }
@@ -153,6 +157,9 @@ impl Session {
 
     fn run(&mut self, sql: &str, committed: &mut BTreeSet<usize>) -> Outcome {
         self.check_not_failed(sql)?;
+        let (sql, evidence) = sql
+            .split_once(", pg_catalog.concat_ws")
+            .unwrap_or((sql, ""));
         let (mut tag, rest) = sql.split_once(' ').unwrap_or((sql, ""));
         match (tag, rest) {
             ("BEGIN", _) => self.status = Status::Open,
@@ -171,6 +178,10 @@ impl Session {
                     .map(String::from)
                     .to_vec();
                 row.extend(own.rows().iter().map(usize::to_string));
+                if !evidence.is_empty() {
+                    // Every other read is in doubt.
+                    row.push(format!("1 {} 0", row.len() % 2));
+                }
                 self.send_row(&row);
             }
             // Every probe finds a row to wait for.

@@ -3,7 +3,7 @@
 use accede_proto::Xid;
 use accede_proxy_wire::{
     Scope,
-    held::{Access, Argument, Kind, Modes, Query, Select, Set, Sql},
+    held::{Access, Argument, Kind, Modes, Query, Select, Set, Simple, Sql},
 };
 use bytes::Bytes;
 
@@ -53,15 +53,15 @@ pub(super) fn classify(text: &Bytes, reads_wait: bool) -> Sql {
             resets: false,
         }),
         ["write", _] => sql.access = Access::Write,
-        _ => (sql.access, sql.query) = (Access::Read, reads_wait.then(query)),
+        _ => (sql.access, sql.query) = (Access::Read, reads_wait.then(|| query(text.len()))),
     }
     sql
 }
 
-fn query() -> Query {
+fn query(length: usize) -> Query {
     let select = Select {
         with: 0..0,
-        columns: 0..0,
+        columns: 0..length,
         source: 0..0,
         limit: None,
         needs_one_row: false,
@@ -70,5 +70,9 @@ fn query() -> Query {
     Query {
         span: 0..0,
         selects: vec![select],
+        simple: Some(Simple {
+            shape: 0,
+            is_aggregate: false,
+        }),
     }
 }

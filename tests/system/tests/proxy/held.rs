@@ -11,6 +11,7 @@ mod memory;
 mod modes;
 mod programs;
 mod protocol;
+mod reads;
 mod replicas;
 mod script;
 mod service;

@@ -1,11 +1,11 @@
 //! The state of a client's current batch: its messages up to a Sync, or one Query.
 
-use std::collections::VecDeque;
+use std::{collections::VecDeque, time::Instant};
 
 use bytes::BytesMut;
 
 use super::output::Sent;
-use crate::ErrorResponse;
+use crate::{ErrorResponse, held::evidence::Withheld};
 
 /// What the connection is doing, which decides whether the client can be told of an error.
 ///
@@ -83,6 +83,12 @@ pub(super) struct Batch {
     /// The result of the last probe.
     pub(super) probed: Option<String>,
     pub(super) nowait: Nowait,
+    /// When the last statement was sent, if it is a read that may have had to wait.
+    pub(super) read_began: Option<Instant>,
+    /// The result of the read with evidence that is under way.
+    pub(super) evidence: Option<Withheld>,
+    /// The held session has said whether the transaction has written, and has got nothing since.
+    pub(super) is_work_known: bool,
     /// A command tag that the client gets only if the proxy's statements behind it succeed.
     pub(super) withheld: Option<BytesMut>,
 }

@@ -174,7 +174,10 @@ impl<H: Host> Connection<'_, H> {
     }
 
     /// The query for [`Effect::Work`], unless its answer is known.
-    fn work_question(&mut self, catalog: &Catalog) -> Option<String> {
+    pub(super) fn work_question(&mut self, catalog: &Catalog) -> Option<String> {
+        if self.batch.is_work_known {
+            return None;
+        }
         let branch = self.servers.branch().filter(|branch| !branch.has_work)?;
         if self.local.access <= Access::Read {
             return Some(

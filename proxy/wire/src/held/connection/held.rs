@@ -96,7 +96,7 @@ impl<H: Host> Connection<'_, H> {
                 .statements
                 .get(*name)
                 .is_some_and(|own| Arc::ptr_eq(own, found)),
-            Parsed::Command => false,
+            Parsed::Command | Parsed::Evidence(_) => false,
             Parsed::Unknown => ***name != *NAME,
         };
         let foreign: Vec<_> = statements

@@ -245,6 +245,9 @@ impl<H: Host> Connection<'_, H> {
     /// Runs one statement of a Query in the extended protocol. There the server accepts only one
     /// statement, so no COMMIT can hide in it, however the server reads the text.
     async fn run_as_query(&mut self, sql: &Arc<Sql>, is_last: bool) -> Step {
+        if self.simple_read(sql).is_some() && Box::pin(self.answer_query(sql, is_last)).await? {
+            return Ok(());
+        }
         let run = self.before_bind(sql, (NONE, NO_PARAMETERS), true).await?;
         self.send_parse(
             (b"", Parsed::Unknown),
@@ -318,6 +321,13 @@ impl<H: Host> Connection<'_, H> {
             return Ok(());
         }
         let prepared = self.statements.get(significant(name)).cloned();
+        if let Some(prepared) = &prepared
+            && portal.is_empty()
+            && self.simple_read(&sql).is_some()
+            && Box::pin(self.answer_bind((significant(name), prepared), parameters)).await?
+        {
+            return Ok(());
+        }
         let types = prepared
             .as_ref()
             .and_then(|prepared| prepared.types.as_deref());

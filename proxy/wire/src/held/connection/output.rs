@@ -57,6 +57,8 @@ pub(super) enum Owner {
     Refusal(ErrorResponse),
     /// The proxy. An error reaches the client only if its own statement would have met it too.
     Probe,
+    /// Like `Probe`, for a read with evidence, whose result the client may get later.
+    Evidence,
     /// Nobody. A Sync follows, so that an error affects nothing else.
     Nobody,
     /// No message was sent. The client gets these bytes after the responses ahead of them.
@@ -93,6 +95,7 @@ impl<H: Host> Connection<'_, H> {
             true => Pipeline::Synced,
             false => Pipeline::Buffering,
         };
+        self.batch.is_work_known = false;
         self.batch.unanswered.push_back(Sent { tag, owner, effect });
     }
 

@@ -13,6 +13,10 @@ use crate::{
     message::{self, frontend::*},
 };
 
+const SAVE_PROBE: &str = "SAVEPOINT \"accede probe\"";
+pub(super) const ROLL_BACK_PROBE: &str = "ROLLBACK TO \"accede probe\"";
+pub(super) const RELEASE_PROBE: &str = "RELEASE \"accede probe\"";
+
 /// A client's statement that is about to be bound.
 #[derive(Clone, Copy)]
 pub(super) struct Read<'a> {
@@ -47,7 +51,6 @@ impl<H: Host> Connection<'_, H> {
 
     /// Returns once the transactions that had written the read's rows before it have ended.
     pub(super) async fn await_writers(&mut self, query: &Query, read: Read<'_>) -> Step {
-        // A new branch looks at the database while it registers, which is recent enough.
         let began = self.host.now();
         self.enter(read.only_reads).await?;
         if matches!(self.servers.current, Place::Peer(_)) {
@@ -107,6 +110,32 @@ impl<H: Host> Connection<'_, H> {
         Ok(rows.join(" "))
     }
 
+    /// Whether the client's own session runs the batch in an implicit transaction.
+    pub(super) fn is_outside_block(&self) -> bool {
+        let local = &self.local;
+        self.servers.current == Place::Own && local.status == Status::Idle && !local.is_wrapped
+    }
+
+    pub(super) fn has_run_in_transaction(&self) -> bool {
+        let local = &self.local;
+        local.access > Access::None || local.has_changed_settings || !self.portals.is_empty()
+    }
+
+    /// Sets a savepoint if a probe's error or its Sync would affect the client's other statements.
+    /// Returns whether it did.
+    pub(super) fn guard_probe(&mut self) -> bool {
+        let (is_outside_block, has_run) = (self.is_outside_block(), self.has_run_in_transaction());
+        // Outside a block, the Sync would commit the batch's earlier statements.
+        let needs_savepoint = !self.batch.is_aside && (has_run || !is_outside_block);
+        if needs_savepoint {
+            if is_outside_block {
+                self.wrap();
+            }
+            self.send_command(SAVE_PROBE, Effect::None);
+        }
+        needs_savepoint
+    }
+
     /// Runs a probe with a statement's parameters. Returns `None` if the server rejects it.
     pub(super) async fn run_probe(
         &mut self,
@@ -114,19 +143,7 @@ impl<H: Host> Connection<'_, H> {
         read: Read<'_>,
         probing: Probing,
     ) -> Step<Option<String>> {
-        let local = &self.local;
-        let is_outside_block =
-            self.servers.current == Place::Own && local.status == Status::Idle && !local.is_wrapped;
-        let has_run =
-            local.access > Access::None || local.has_changed_settings || !self.portals.is_empty();
-        // Outside a block, the Sync would commit the batch's earlier statements.
-        let needs_savepoint = !self.batch.is_aside && (has_run || !is_outside_block);
-        if needs_savepoint {
-            if is_outside_block {
-                self.wrap();
-            }
-            self.send_command("SAVEPOINT \"accede probe\"", Effect::None);
-        }
+        let has_savepoint = self.guard_probe();
         self.batch.probed = None;
         if probing == Probing::Reads {
             self.send_command(READ_ONLY, Effect::None);
@@ -153,11 +170,11 @@ impl<H: Host> Connection<'_, H> {
         );
         self.send(SYNC, &[], Owner::Nobody, Effect::None);
         self.settle().await?;
-        if needs_savepoint {
+        if has_savepoint {
             if probing == Probing::Reads || self.batch.probed.is_none() {
-                self.send_command("ROLLBACK TO \"accede probe\"", Effect::None);
+                self.send_command(ROLL_BACK_PROBE, Effect::None);
             }
-            self.send_command("RELEASE \"accede probe\"", Effect::None);
+            self.send_command(RELEASE_PROBE, Effect::None);
         }
         Ok(self.batch.probed.take())
     }

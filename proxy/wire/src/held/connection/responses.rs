@@ -7,13 +7,13 @@ use bytes::BytesMut;
 use super::{
     Connection, Place, Step,
     batch::Nowait,
-    local::{Local, Status},
+    local::Status,
     output::{Effect, Owner, Sent},
 };
 use crate::{
     ErrorResponse, codes,
     held::{
-        Cursor, Host, Kind, Sql,
+        Access, Cursor, Host, Kind, Sql,
         locks::SessionLocks,
         server::{Parsed, Prepared},
         settings::{self, Change},
@@ -56,6 +56,11 @@ impl<H: Host> Connection<'_, H> {
             (_, PARAMETER_STATUS) => self.servers.current().note_parameter(&body),
             (Owner::Nobody, READY_FOR_QUERY) => {}
             (_, READY_FOR_QUERY) => self.handle_ready(&body),
+            (Owner::Evidence, _) if tag != NOTIFICATION_RESPONSE => {
+                if let Some(evidence) = &mut self.batch.evidence {
+                    evidence.add(tag, &body);
+                }
+            }
             (Owner::Probe, NOTICE_RESPONSE) => {}
             (Owner::Probe, DATA_ROW) => self.batch.probed = message::columns(&body).pop(),
             (Owner::ClientLater, COMMAND_COMPLETE) => {
@@ -128,13 +133,14 @@ impl<H: Host> Connection<'_, H> {
         } else if tag == COMMAND_COMPLETE
             && let Some(sql) = statements.pop_front()
         {
+            self.note_cost(&sql, body);
             self.note_success(&sql, body);
             self.has_run(&sql);
         }
     }
 
     /// Records what a statement that has succeeded on the current server has changed.
-    fn has_run(&mut self, sql: &Arc<Sql>) {
+    pub(super) fn has_run(&mut self, sql: &Arc<Sql>) {
         // A COMMIT or SAVEPOINT earlier in the batch may have outdated what was noted when this
         // statement was sent.
         let local = &mut self.local;
@@ -145,7 +151,11 @@ impl<H: Host> Connection<'_, H> {
         if !self.batch.is_aside && !matches!(sql.kind, Kind::Listen | Kind::DiscardAll) {
             local.place.get_or_insert(self.servers.current);
         }
+        let had_locks = local.access > Access::Read;
         local.apply(sql);
+        if self.servers.current == Place::Own && had_locks && local.access <= Access::Read {
+            self.unlocked_at = self.host.now();
+        }
         for set in &sql.sets {
             self.settings.note(&Change::new(set, &[]));
         }
@@ -229,7 +239,11 @@ impl<H: Host> Connection<'_, H> {
                 );
             }
             (Place::Held(_), _) => {}
-            (_, Status::Idle) if local.place == Some(current) => *local = Local::default(),
+            (_, Status::Idle) if local.place == Some(current) => {
+                if std::mem::take(local).access > Access::Read {
+                    self.unlocked_at = self.host.now();
+                }
+            }
             (_, Status::Idle) => {}
             _ => (local.status, local.place) = (status, Some(current)),
         }
@@ -249,13 +263,18 @@ impl<H: Host> Connection<'_, H> {
             {
                 self.batch.nowait = Nowait::Refused;
             }
-            Some(Owner::Probe) if !ENDS_OF_WAITS.contains(&error.code()) => {}
+            Some(Owner::Probe | Owner::Evidence) if !ENDS_OF_WAITS.contains(&error.code()) => {}
             _ if self.batch.has_lock_timeout && error.code() == codes::QUERY_CANCELED => {
                 let message = "the statement has waited for a lock for all of the proxy's \
                                --lock-wait, which lock_timeout can only shorten; see `accede tx why`";
                 self.report(&ErrorResponse::new(codes::LOCK_NOT_AVAILABLE, message));
             }
             Some(Owner::Refusal(own)) if error.code() == codes::SYNTAX_ERROR => self.report(&own),
+            // A lock timeout points at a table in FROM, which follows the added column.
+            Some(Owner::Evidence) => {
+                let added = self.batch.evidence.as_ref().map(|it| it.added_characters);
+                self.report(&error.clone().moved_back(added.unwrap_or(0)));
+            }
             _ => self.report(&error),
         }
         if !self.doom_after(&error) && !is_query {

@@ -67,6 +67,7 @@ impl<H: Host> Connection<'_, H> {
             Box::pin(self.await_writers(query, read)).await?;
         }
         self.enter(only_reads).await?;
+        self.batch.read_began = self.waiting_query(sql).map(|_| self.host.now());
         let full = self.with_calls(&inner);
         // The values of an EXECUTE are in its own text.
         let values = match sql.kind {

@@ -187,7 +187,7 @@ impl Bench {
 
 #[tokio::test]
 async fn random_programs_give_the_same_answers_and_tables_as_without_an_xid() -> Result<()> {
-    let flags = ["--lock-wait", "10s"];
+    let flags = ["--lock-wait", "10s", "--reads", "wait"];
     let s = Service::new(&flags).await?;
     let replica = s.f.held_proxy(&s.database.url, &flags).await?;
     let mut bench = Bench { s, replica };
