@@ -118,6 +118,16 @@ impl Rules for Sql<'_> {
         branches.shortcut(label, searches.iter().map(|search| search.sql()), snapshot)
     }
 
+    fn shortcut_for_reads(&self, xid: Xid) -> Option<Request> {
+        let branches = self.is_captured().then(|| self.shared.branches())?;
+        branches.shortcut_for_reads(xid)
+    }
+
+    fn note_committed_reads(&self) {
+        let metrics = &self.shared.clients.metrics;
+        metrics.count_commit(sqlstate::commit(&Ok(())));
+    }
+
     fn note_refused_shortcut(&self, label: u64) {
         self.shared.branches().note_refused_shortcut(label);
     }

@@ -104,6 +104,9 @@ pub(crate) const SHORTCUT_PAUSE: Duration = Duration::from_secs(10);
 /// How many such pauses the proxy tells apart.
 pub(crate) const SHORTCUT_PAUSES: u64 = 16_384;
 
+/// How many keys the database compares with each undecided one, to commit an ordinary write at once.
+pub(crate) const SHORTCUT_KEYS: usize = 64;
+
 /// How many bytes of SQL the proxy searches for table names, to commit an ordinary write at once.
 pub(crate) const SHORTCUT_TEXT_BYTES: usize = 16 << 10;
 

@@ -96,6 +96,8 @@ struct Transaction {
     is_unforeseeable: bool,
     /// The greatest label of the transaction's writes; see [`Rules::shortcut`].
     label: Option<u64>,
+    /// The client has run a statement that is not a [`Statement::Read`](crate::Statement::Read).
+    is_more_than_reads: bool,
     /// The server has sent rows to the client since the last command tag.
     has_rows: bool,
     /// The client has received results from a transaction that the proxy opened for autocommit

@@ -15,7 +15,7 @@ pub enum Statement {
     Write,
     /// A `Write`, to which the session has added its [label](Rules::shortcut).
     LabeledWrite(u64),
-    /// A query that calls no function which could write. Used only without an XID.
+    /// A query that calls no function which could write, unless a view hides one.
     Read,
     /// A statement that may read or write rows, and may switch the connection to COPY FROM STDIN.
     Copy,
@@ -135,7 +135,16 @@ pub trait Rules {
         None
     }
 
-    /// Notes that the statement from [`shortcut`](Self::shortcut) has failed.
+    /// Like [`shortcut`](Self::shortcut), for a transaction under this XID whose texts only read. Its
+    /// label is 0.
+    fn shortcut_for_reads(&self, _xid: Xid) -> Option<Request> {
+        None
+    }
+
+    /// Notes that a transaction has committed after that statement.
+    fn note_committed_reads(&self) {}
+
+    /// Notes that the statement of a shortcut has failed.
     fn note_refused_shortcut(&self, _label: u64) {}
 
     /// Whether the server keeps prepared statements from one transaction to the next.

@@ -176,6 +176,7 @@ impl<R: Rules> Session<R> {
             Statement::Search(search) => Some(target::of(search.sql())),
             _ => None,
         };
+        let is_read = statement == Statement::Read;
         let statement = match statement {
             Statement::BareBegin(name) if tag == QUERY && self.answer_begin(name) => {
                 return Ok(Verdict::Drop);
@@ -258,6 +259,7 @@ impl<R: Rules> Session<R> {
         self.send_answered_begin(tag);
         let transaction = &mut self.transaction;
         transaction.label = transaction.label.max(label);
+        transaction.is_more_than_reads |= runs && !is_read;
         if let Some(target) = label.filter(|_| runs && statement.is_write()) {
             transaction.writes.expect_target(target);
         }
@@ -366,7 +368,8 @@ impl<R: Rules> Session<R> {
             return Statement::ShowState;
         }
         match self.rules.classify(sql) {
-            Statement::Read if !self.relays_reads() => Statement::Work,
+            // Only the start of a long text was read.
+            Statement::Read if !self.is_involved() => Statement::Work,
             Statement::Begin => begin::classify(sql),
             Statement::Write => Statement::LabeledWrite(target::of(sql)),
             statement => with_text(statement, text),

@@ -1,4 +1,5 @@
-//! Commits an ordinary write in the round trip of its statement, or of the client's COMMIT.
+//! Commits an ordinary write in the round trip of its statement, or of the client's COMMIT. A read
+//! under an XID in autocommit mode commits in the same way.
 //!
 //! The proxy sends `SET CONSTRAINTS ALL IMMEDIATE; SAVEPOINT; check; COMMIT` without waiting for any
 //! response. The first error skips the rest:
@@ -9,9 +10,11 @@
 //! | the check | a rollback to the savepoint, and the usual commit |
 //! | anything else | the commit has failed |
 
+use accede_proto::Xid;
+
 use super::{Session, Status, commit::Trigger};
 use crate::{
-    Doubt, ErrorResponse, Rules, Scope, Search, Statement, codes,
+    Doubt, ErrorResponse, Request, Rules, Scope, Search, Statement, codes,
     message::Header,
     queue::{Effect, Owner},
 };
@@ -23,6 +26,8 @@ const OWNER: Owner = Owner::Shortcut { is_check: false };
 pub(super) struct Shortcut {
     trigger: Trigger,
     progress: Progress,
+    /// The transaction has an XID, and its texts only read.
+    is_for_reads: bool,
 }
 
 #[derive(Debug)]
@@ -44,13 +49,43 @@ impl<R: Rules> Session<R> {
             text.windows(WORD.len())
                 .any(|part| part.eq_ignore_ascii_case(WORD))
         };
-        if self.transaction.is_wrapped && self.scope() == Scope::Local && !may_deallocate() {
+        let is_candidate = self.scope() == Scope::Local || self.xid_of_reads().is_some();
+        if self.transaction.is_wrapped && is_candidate && !may_deallocate() {
             self.start_shortcut(Trigger::Autocommit);
         }
     }
 
     /// Sends the shortcut and a Sync, if the transaction can take it. Returns whether it did.
     pub(super) fn start_shortcut(&mut self, trigger: Trigger) -> bool {
+        if self.transaction.status == Status::Failed || self.is_skipping {
+            return false;
+        }
+        let xid_of_reads = self.xid_of_reads();
+        let check = match xid_of_reads {
+            Some(xid) => self.rules.shortcut_for_reads(xid),
+            None => self.check_for_ordinary_write(trigger),
+        };
+        let Some(check) = check else {
+            return false;
+        };
+        if xid_of_reads.is_none() {
+            // Deferred triggers may write further tables.
+            self.send_command("SET CONSTRAINTS ALL IMMEDIATE", &OWNER, Effect::None);
+        }
+        self.send_command("SAVEPOINT accede", &OWNER, Effect::None);
+        self.send_statement(&check, &Owner::Shortcut { is_check: true }, Effect::None);
+        self.end_with("COMMIT", trigger, xid_of_reads.is_some());
+        true
+    }
+
+    /// The XID of a transaction that the proxy has opened for nothing but reads.
+    fn xid_of_reads(&self) -> Option<Xid> {
+        let transaction = &self.transaction;
+        let xid = transaction.target?.xid();
+        xid.filter(|_| transaction.is_wrapped && !transaction.is_more_than_reads)
+    }
+
+    fn check_for_ordinary_write(&self, trigger: Trigger) -> Option<Request> {
         let transaction = &self.transaction;
         let is_due = match trigger {
             Trigger::Autocommit => transaction.is_wrapped && transaction.label.is_some(),
@@ -61,31 +96,21 @@ impl<R: Rules> Session<R> {
                     && !transaction.is_wrapped
             }
         };
-        let can_commit = transaction.status != Status::Failed && !self.is_skipping;
-        if !is_due || !can_commit || transaction.target != Some(Scope::Local) {
-            return false;
+        if !is_due || transaction.target != Some(Scope::Local) {
+            return None;
         }
         let label = transaction.label.unwrap_or_default();
-        let check = self
-            .unconfirmed_searches()
-            .and_then(|searches| self.rules.shortcut(label, &searches, self.snapshot()));
-        let Some(check) = check else {
-            return false;
-        };
-        // Deferred triggers may write further tables.
-        self.send_command("SET CONSTRAINTS ALL IMMEDIATE", &OWNER, Effect::None);
-        self.send_command("SAVEPOINT accede", &OWNER, Effect::None);
-        self.send_statement(&check, &Owner::Shortcut { is_check: true }, Effect::None);
-        self.end_with("COMMIT", trigger);
-        true
+        self.rules
+            .shortcut(label, &self.unconfirmed_searches()?, self.snapshot())
     }
 
-    fn end_with(&mut self, command: &str, trigger: Trigger) {
+    fn end_with(&mut self, command: &str, trigger: Trigger, is_for_reads: bool) {
         self.send_command(command, &OWNER, Effect::None);
         self.send_sync(&OWNER);
         self.shortcut = Some(Shortcut {
             trigger,
             progress: Progress::Sent,
+            is_for_reads,
         });
     }
 
@@ -138,20 +163,30 @@ impl<R: Rules> Session<R> {
 
     /// Goes on after the response to the shortcut's Sync.
     pub(super) fn end_shortcut(&mut self) {
-        let Some(Shortcut { trigger, progress }) = self.shortcut.take() else {
+        let Some(Shortcut {
+            trigger,
+            progress,
+            is_for_reads,
+        }) = self.shortcut.take()
+        else {
             return;
         };
         match (progress, self.transaction.status) {
             (Progress::Refused, _) => {
                 self.rules
                     .note_refused_shortcut(self.transaction.label.unwrap_or_default());
-                self.end_with("ROLLBACK TO accede", trigger);
+                self.end_with("ROLLBACK TO accede", trigger, false);
             }
             (Progress::Failed(error), _) => {
                 self.transaction.is_wrapped = false;
                 self.open_commit(trigger, Some(error));
             }
-            (Progress::Sent, _) if trigger == Trigger::Autocommit => self.ready_for_client(),
+            (Progress::Sent, status) if trigger == Trigger::Autocommit => {
+                if is_for_reads && status == Status::Idle {
+                    self.rules.note_committed_reads();
+                }
+                self.ready_for_client();
+            }
             (Progress::Sent, Status::Idle) => self.reply_committed(trigger),
             (Progress::Sent, Status::Open) => self.open_commit(trigger, None),
             // A message before the client's COMMIT has failed, so that is skipped like the next ones.

@@ -137,6 +137,8 @@ type Canceled<'a> = Pin<&'a mut (dyn Future<Output = Error> + Send)>;
 pub struct Local<'a> {
     proxied: &'a Proxied,
     scope: Scope,
+    /// The snapshot of its first join as the server has written it, or else empty.
+    snapshot: String,
     branch: Branch,
     canceled: Canceled<'a>,
     /// The lock keys behind results such as "no such row" or "duplicate key", which
@@ -360,6 +362,7 @@ impl Proxied {
         Local {
             proxied: self,
             scope,
+            snapshot: snapshot.unwrap_or_default().to_owned(),
             branch,
             canceled,
             unconfirmed: answers::Keys::new(),
@@ -379,11 +382,14 @@ impl Proxied {
         Ok(pooled)
     }
 
+    /// Gives back a connection that has all its responses. Most commits find their tables in the
+    /// cache and send nothing on it, so it is reused without a ping.
     async fn release(&self, mut catalog: PooledConnection) -> Result<(), Error> {
         if !self.sessions_stay() {
             let ended = catalog.roll_back().await;
             ended.map_err(Error::database("reading the catalog"))?;
         }
+        catalog.clean();
         Ok(())
     }
 }

@@ -1,5 +1,5 @@
-//! Checks the cases that would break the shortcuts of AT mode: an ordinary write that commits in one round
-//! trip, a BEGIN that the proxy answers, and a branch that registers before its changes are collected.
+//! Checks the cases that would break the shortcuts of AT mode: an ordinary write or a read that commits in
+//! one round trip, a BEGIN that the proxy answers, and a branch that registers before its changes are collected.
 //!
 //! The proxy pauses a shortcut that has failed, so each case has tables or a statement of its own.
 
@@ -113,6 +113,73 @@ async fn ordinary_write_waits_whenever_a_rollback_concerns_it() -> Result<()> {
     f.roll_back(xid).await?;
     drop(direct);
     assert_eq!(client.answer().await?, "error 40001, idle");
+    assert_eq!(f.count().await?, 100);
+    Ok(())
+}
+
+#[tokio::test]
+async fn ordinary_write_beside_an_undecided_row_commits_and_the_next_waits_for_it() -> Result<()> {
+    let f = fixture().await?;
+    let (proxy, xid) = (f.proxy(PATIENT).await?, f.begin().await?);
+    proxy.client_in(xid).await?.ok(&[TAKE]).await?;
+    let mut client = proxy.client().await?;
+    let other_row = "UPDATE stock SET count = 7 WHERE product = 2";
+    client.ok(&[LOCAL, other_row, other_row]).await?;
+    client.query(TAKE).send().await?;
+    f.until_lock_wait().await?;
+    f.roll_back(xid).await?;
+    assert_eq!(client.answer().await?, "error 40001, idle");
+    assert_eq!(f.count().await?, 100);
+    let other_count = "SELECT count(*) FROM stock WHERE product = 2 AND count = 7";
+    assert_eq!(f.number(other_count).await?, 1);
+    Ok(())
+}
+
+#[tokio::test]
+async fn read_under_an_xid_gets_the_same_answers_as_without_the_proxy() -> Result<()> {
+    let f = fixture().await?;
+    let (proxy, xid) = (f.proxy(PATIENT).await?, f.begin().await?);
+    let (mut client, mut direct) = (proxy.client_in(xid).await?, f.client().await?);
+    // The usual commit needs this function, so all reads below take the shortcut.
+    let hide = "ALTER FUNCTION accede_capture.collect RENAME TO hidden";
+    direct.ok(&[hide]).await?;
+    for sql in [
+        "SELECT * FROM stock ORDER BY 1",
+        "SELECT count(*) FROM seat; SELECT 2",
+        "SELECT 1 / (product - product) FROM stock",
+        "SELECT missing FROM stock",
+    ] {
+        assert_eq!(client.run(sql).await?, direct.run(sql).await?);
+        assert_eq!(client.messages, direct.messages);
+        let statements = Vec::from_iter(sql.split("; "));
+        let expected = direct.pipeline(&statements).answer().await?;
+        assert_eq!(client.pipeline(&statements).answer().await?, expected);
+        assert_eq!(client.messages, direct.messages);
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn write_that_hides_in_a_view_is_undone_or_waits() -> Result<()> {
+    let f = fixture().await?;
+    let skip = "INSERT INTO seat VALUES (1, 1) ON CONFLICT (id) DO NOTHING";
+    let views = format!(
+        "CREATE VIEW taking AS SELECT run('{TAKE}'); CREATE VIEW skipping AS SELECT run('{skip}')"
+    );
+    f.client().await?.ok(&[&views]).await?;
+    let (proxy, xid) = (f.proxy(PATIENT).await?, f.begin().await?);
+    let mut client = proxy.client_in(xid).await?;
+    let answer = client.run("SELECT * FROM taking").await?;
+    assert_eq!(answer, "row 1, SELECT 1, idle");
+    assert_eq!(f.count().await?, 99);
+    client.ok(&["INSERT INTO seat VALUES (1, 1)"]).await?;
+
+    let unpaused = f.proxy(PATIENT).await?;
+    let mut other = unpaused.client_in(f.begin().await?).await?;
+    other.pipeline(&["SELECT * FROM skipping"]).send().await?;
+    f.until_lock_wait().await?;
+    f.roll_back(xid).await?;
+    assert_eq!(other.answer().await?, "error 40001, idle");
     assert_eq!(f.count().await?, 100);
     Ok(())
 }

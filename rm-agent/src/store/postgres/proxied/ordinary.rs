@@ -5,7 +5,7 @@
 //! already committed its undo record. Only if there is such a record is the coordinator asked.
 //! Logins and other ordinary writes thus continue while it is down.
 
-use sqlx::AssertSqlSafe;
+use sqlx::{AssertSqlSafe, Postgres};
 
 use super::{
     Connection, Local, Proxied, Rows, Scope, commit::committing, kinds, request, unless_canceled,
@@ -17,6 +17,7 @@ use crate::{
     limits,
     registrar::RowLocks,
     store::{
+        pool::connection::Poolable as _,
         postgres::{
             capture::{
                 notes::{self, Touched},
@@ -31,6 +32,18 @@ use crate::{
 /// The value of `kind` that `accede_capture.take_local` returns when the keys of the written rows
 /// cannot be known.
 const BULK: &str = "bulk";
+
+fn hashes(locks: &RowLocks) -> Vec<i64> {
+    let keys = locks.exclusive.iter().chain(&locks.shared);
+    keys.map(|key| hash(key)).collect()
+}
+
+/// A number that stands for the tables in the capture's rows.
+fn label(rows: &[(&str, &str)]) -> u64 {
+    let tables = rows.iter().filter(|(kind, _)| *kind == "table");
+    let hashes = tables.map(|(_, table)| hash(table.as_bytes()).cast_unsigned());
+    hashes.fold(0, u64::wrapping_add)
+}
 
 impl Local<'_> {
     pub(super) async fn commit_ordinary(
@@ -47,7 +60,12 @@ impl Local<'_> {
         }
         match self.touched(&rows, report).await {
             Some(Touched { keys, orphans }) => {
-                self.wait_for_rows(RowLocks::from(&keys), orphans).await?;
+                let locks = RowLocks::from(&keys);
+                self.branch.basis.keys = hashes(&locks);
+                if !orphans && self.commit_if_unconcerned(connection, label(&rows)).await? {
+                    return Ok(());
+                }
+                self.wait_for_rows(locks, orphans).await?;
             }
             None => self.wait_for_tables(None).await?,
         }
@@ -92,8 +110,7 @@ impl Local<'_> {
         locks: RowLocks,
         orphans: bool,
     ) -> Result<(), Error> {
-        let keys = locks.exclusive.iter().chain(&locks.shared);
-        self.branch.basis.keys = keys.map(|key| hash(key)).collect();
+        self.branch.basis.keys = hashes(&locks);
         let keys = &self.branch.basis.keys;
         if keys.is_empty() {
             return Ok(());
@@ -148,11 +165,20 @@ impl Proxied {
         let facts = self.facts.get();
         let has_checkpoint = facts.is_some_and(|facts| facts.checkpoints.is_some());
         let sql = format!("{}; {then}", undecided::query(&condition, has_checkpoint));
-        let read = async {
+        let ask = async || {
             // Avoid the phase-two connections, which may be waiting for the client's rows.
             let mut catalog = self.catalog().await?;
-            let rows = sqlx::raw_sql(AssertSqlSafe(sql)).fetch_all(catalog.get());
-            let rows = rows.await.map_err(Error::database(undecided::LOOKING))?;
+            let rows = sqlx::raw_sql(AssertSqlSafe(sql.clone())).fetch_all(catalog.get());
+            Ok::<_, Error>((rows.await, catalog))
+        };
+        let read = async {
+            let (mut rows, mut catalog) = ask().await?;
+            // A connection that has only been borrowed lately may have died unnoticed.
+            if rows.as_ref().is_err_and(Postgres::is_lost) {
+                catalog.close().await;
+                (rows, catalog) = ask().await?;
+            }
+            let rows = rows.map_err(Error::database(undecided::LOOKING))?;
             self.release(catalog).await.map(|()| undecided::xids(&rows))
         };
         with_catalog_timeout(self.pool.lock_wait(), read).await
