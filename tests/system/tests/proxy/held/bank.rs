@@ -110,7 +110,12 @@ impl Bank {
             let update =
                 format!("UPDATE account SET balance = balance + {amount} WHERE id = {account}");
             let insert = format!("INSERT INTO entry VALUES ('{xid}', {account}, {amount})");
-            for (sql, expected) in [(update, "UPDATE 1, idle"), (insert, "INSERT 0 1, idle")] {
+            let read = format!("SELECT 1 FROM account WHERE id = {account}");
+            for (sql, expected) in [
+                (read, "row 1, SELECT 1, idle"),
+                (update, "UPDATE 1, idle"),
+                (insert, "INSERT 0 1, idle"),
+            ] {
                 has_succeeded = has_succeeded
                     && client
                         .run(&sql)
@@ -271,7 +276,7 @@ async fn kill_during_a_commit_of_two_prepared_branches_loses_nothing() -> Result
         (PREPARE, Point::Registered, Victim::Proxy(0)),
         (COMMIT_PREPARED, Point::Registered, Victim::Database(1)),
     ];
-    survive([&[], &[]], &steps, &usual).await
+    survive([&["--reads", "wait"]; 2], &steps, &usual).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
