@@ -35,12 +35,11 @@ impl Simple {
     /// What is inserted after the last result column of `select`. The value lists the number of
     /// rows, each `xmax`, and the age of the first multixact.
     pub(super) fn column(self, select: &Select, text: &[u8]) -> Vec<u8> {
-        // A row that its locker has updated keeps that lock in its new version.
         let (rows, template) = if self.is_aggregate {
-            let ids = "pg_catalog.array_agg(NULLIF(@.xmax, @.xmin)) FILTER (WHERE @.xmax <> '0'), ";
+            let ids = "pg_catalog.array_agg(@.xmax) FILTER (WHERE @.xmax <> '0'), ";
             ("pg_catalog.count(*), ", ids)
         } else {
-            ("1, ", "NULLIF(@.xmax, @.xmin), ")
+            ("1, ", "@.xmax, ")
         };
         let parts: Vec<_> = template.split('@').map(str::as_bytes).collect();
         let ids = |(_, alias): &(String, Range<usize>)| parts.join(&text[alias.clone()]);

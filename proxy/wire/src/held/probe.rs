@@ -166,9 +166,10 @@ impl Query {
 /// An expression for a row's table and place, such as `16384/(0,1)`, unless it is certainly free.
 fn locked_row(table: &[u8]) -> Vec<u8> {
     // An xmax stays after its transaction has ended. SQL cannot see whether it is a transaction's id
-    // or a multixact's, so it must be outdated as the one and unassigned as the other.
-    let template = "CASE WHEN @.xmax <> '0' AND @.xmax <> @.xmin AND (pg_catalog.mxid_age(@.xmax) > 0 \
-        OR pg_catalog.age(@.xmax) <= (SELECT pg_catalog.age(pg_snapshot_xmin(pg_current_snapshot())::xid))) \
+    // or a multixact's, so it must be outdated as the one and unassigned as the other. A row that its
+    // locker has updated keeps that transaction's id in its new version.
+    let template = "CASE WHEN @.xmax <> '0' AND (pg_catalog.mxid_age(@.xmax) > 0 OR @.xmax <> @.xmin \
+        AND pg_catalog.age(@.xmax) <= (SELECT pg_catalog.age(pg_snapshot_xmin(pg_current_snapshot())::xid))) \
         THEN @.tableoid::text || '/' || @.ctid::text END";
     let parts: Vec<_> = template.split('@').map(str::as_bytes).collect();
     parts.join(table)

@@ -4,11 +4,11 @@
 use std::time::Duration;
 
 use accede_proxy_wire::message::{backend, frontend};
-use accede_test_servers::until;
+use accede_test_servers::{postgres::Postgres, until};
 use anyhow::{Context as _, Result, ensure};
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng, seq::IndexedRandom as _};
 
-use super::service::{Service, seeds};
+use super::service::{Database, Service, seeds};
 use crate::{client::Client, fixture::Fixture};
 
 const FLAGS: &[&str] = &["--reads", "wait"];
@@ -338,5 +338,38 @@ async fn read_stays_in_the_implicit_transaction_of_its_pipeline() -> Result<()> 
     s.direct.ok(&[update]).await?;
     let answer = local.pipeline(&[update]).answer().await?;
     assert_eq!(answer, "error 40001, idle");
+    Ok(())
+}
+
+/// Multixacts have a counter of their own, so a row's `xmax` can equal its `xmin` by chance.
+#[tokio::test]
+async fn read_waits_for_a_multixact_that_has_the_number_of_the_rows_creator() -> Result<()> {
+    let server = Postgres::start_with("-c max_prepared_transactions=10");
+    let mut s = Service::on(Database::on(&server, "service").await?, FLAGS).await?;
+    let (mut local, backend) = local_client(&s).await?;
+    let use_up_multixacts = "DO $$ BEGIN
+        PERFORM FROM t WHERE id = 2 FOR KEY SHARE;
+        WHILE mxid_age('1') + 1 < (SELECT xmin::text::int FROM t WHERE id = 1) LOOP
+          BEGIN PERFORM FROM t WHERE id = 2 FOR UPDATE; RAISE EXCEPTION 'unlock';
+          EXCEPTION WHEN raise_exception THEN END;
+        END LOOP; END $$";
+    s.direct
+        .ok(&["INSERT INTO t VALUES (1), (2)", use_up_multixacts])
+        .await?;
+    let read = "SELECT n FROM t WHERE id = 1";
+    until_evidence(&mut s, (&mut local, &backend), read).await?;
+    let mut writer = s.proxy.app_in(s.f.begin().await?).await?;
+    let writes = [
+        "INSERT INTO child (t) VALUES (1)",
+        "UPDATE t SET n = 1 WHERE id = 1",
+    ];
+    writer.ok(&writes).await?;
+    let is_equal = "SELECT xmin = xmax FROM t WHERE id = 1";
+    assert_eq!(s.direct.value(is_equal).await?, "t");
+    // The first read has evidence, and the second only a probe.
+    for _ in 0..2 {
+        let found = response(&s.f, local.query(read)).await?;
+        assert!(found.contains("C57014"), "{found}");
+    }
     Ok(())
 }
