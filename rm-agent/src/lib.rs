@@ -84,6 +84,12 @@ struct XaPage;
 #[doc = include_str!("../../docs/guides/locks.md")]
 struct LocksPage;
 
+/// Compiles the examples in the guide and the reference for Rust services as doctests.
+#[cfg(all(doctest, feature = "reqwest"))]
+#[doc = include_str!("../../docs/guides/rust-service.md")]
+#[doc = include_str!("../../docs/reference/rust.md")]
+struct RustServicePages;
+
 /// AT and XA on PostgreSQL. These types are also available at the crate root.
 pub mod postgres {
     pub use crate::store::postgres::{
