@@ -1,20 +1,20 @@
-import { callAction } from "./action-call.js";
-import { type ActionHandlers, baseUrlOf, Definition } from "./action.js";
+import { callAction } from "./actions/call.js";
 import {
   type FastifyPlugin,
   fastifyPluginOf,
   fetchHandlerOf,
   type Listener,
   listenerOf,
-} from "./callback-mounts.js";
-import { answer, type Callback, cannotBeStep, type Reply } from "./callbacks.js";
-import { type Calls, defaultCalls } from "./calls.js";
+} from "./actions/callback-mounts.js";
+import { answer, type Callback, cannotBeStep, type Reply } from "./actions/callbacks.js";
+import { type ActionHandlers, baseUrlOf, Definition } from "./actions/definition.js";
+import { SagaStep, type StepOptions } from "./actions/saga.js";
+import { sign, Verifier } from "./actions/verifier.js";
+import { actionPaths } from "./calls/headers.js";
+import { ActionError } from "./context/errors.js";
 import { callsOf, type Coordinator } from "./coordinator.js";
-import { ActionError } from "./errors.js";
-import { actionPaths } from "./headers.js";
-import { currentOverrides, type Overrides } from "./overrides.js";
-import { SagaStep, type StepOptions } from "./saga.js";
-import { sign, Verifier } from "./verifier.js";
+import { type Calls, defaultCalls } from "./coordinator/client.js";
+import { currentOverrides, type Overrides } from "./coordinator/overrides.js";
 
 export interface ActionsOptions {
   /** The coordinator's secret for the URL. Pass two during a rotation. */

@@ -1,10 +1,10 @@
-import { Calls, checkDuration, defaultCalls, type Outcome } from "./calls.js";
-import { OutcomeUnknownError } from "./errors.js";
-import { type HeldLock, type LockOptions, runLocked } from "./lock.js";
-import { runSagaAt, type SagaOptions, type SagaResults, type SagaStep } from "./saga.js";
-import type { CoordinatorOptions } from "./settings.js";
-import { runTransaction, type TransactionOptions } from "./transaction.js";
-import { parseXid } from "./xid.js";
+import { runSagaAt, type SagaOptions, type SagaResults, type SagaStep } from "./actions/saga.js";
+import { OutcomeUnknownError } from "./context/errors.js";
+import { parseXid } from "./context/xid.js";
+import { Calls, checkDuration, defaultCalls, type Outcome } from "./coordinator/client.js";
+import type { CoordinatorOptions } from "./coordinator/settings.js";
+import { type HeldLock, type LockOptions, runLocked } from "./transactions/lock.js";
+import { runTransaction, type TransactionOptions } from "./transactions/run.js";
 
 export interface RollBackOptions {
   /** Shown to operators. */

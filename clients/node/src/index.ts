@@ -1,16 +1,27 @@
-export type { ActionHandlers, Call } from "./action.js";
 export { type Action, Actions, type ActionsOptions } from "./actions.js";
-export { instrumentAxios } from "./axios.js";
-export { Outcome } from "./calls.js";
-export { currentXid, local, withoutXid } from "./context.js";
+export type { ActionHandlers, Call } from "./actions/definition.js";
+export { publish, type PublishOptions, receive, record } from "./actions/messages.js";
 export {
-  Coordinator,
-  lock,
-  outcome,
-  type RollBackOptions,
-  runSaga,
-  transaction,
-} from "./coordinator.js";
+  remoteStep,
+  type SagaOptions,
+  type SagaResults,
+  type SagaStep,
+  type StepOptions,
+} from "./actions/saga.js";
+export { type Message, type SignedRequest, Verifier } from "./actions/verifier.js";
+export { instrumentAxios } from "./calls/axios.js";
+export { fastifyPlugin } from "./calls/fastify.js";
+export { instrumentFetch, xidHeaders } from "./calls/fetch.js";
+export {
+  type GrpcClientInterceptor,
+  grpcClientInterceptor,
+  type GrpcServerInterceptor,
+  grpcServerInterceptor,
+} from "./calls/grpc.js";
+export type { MiddlewareOptions } from "./calls/incoming.js";
+export { middleware, type Middleware } from "./calls/middleware.js";
+export type { ClientOptions } from "./calls/outgoing.js";
+export { currentXid, local, withoutXid } from "./context/current.js";
 export {
   AccedeError,
   ActionError,
@@ -24,39 +35,28 @@ export {
   RefusedError,
   RolledBackError,
   VerificationError,
-} from "./errors.js";
-export { fastifyPlugin } from "./fastify.js";
+} from "./context/errors.js";
+export { rollBackOnly, safeToRepeat } from "./context/scope.js";
 export {
-  type GrpcClientInterceptor,
-  grpcClientInterceptor,
-  type GrpcServerInterceptor,
-  grpcServerInterceptor,
-} from "./grpc.js";
-export type { MiddlewareOptions } from "./incoming.js";
-export type { KeyDatabase } from "./key-database.js";
-export { instrumentKnex } from "./knex.js";
-export type { LocalTransaction } from "./local-transaction.js";
-export type { HeldLock, LockOptions } from "./lock.js";
-export { publish, type PublishOptions, receive, record } from "./messages.js";
-export { middleware, type Middleware } from "./middleware.js";
-export { instrumentMysql2 } from "./mysql2.js";
-export { afterCommit, afterRollback } from "./outcome-hooks.js";
-export type { ClientOptions } from "./outgoing-call.js";
-export { instrumentFetch, xidHeaders } from "./outgoing.js";
-export { instrumentPg } from "./pg.js";
-export { instrumentPostgres } from "./postgres.js";
-export { instrumentPrisma } from "./prisma.js";
-export { retry } from "./retry.js";
-export {
-  remoteStep,
-  type SagaOptions,
-  type SagaResults,
-  type SagaStep,
-  type StepOptions,
-} from "./saga.js";
-export { rollBackOnly, safeToRepeat } from "./scope.js";
-export { instrumentSequelize } from "./sequelize.js";
-export type { CoordinatorOptions } from "./settings.js";
-export { type TransactionOptions, withXid } from "./transaction.js";
-export { instrumentTypeOrm } from "./typeorm.js";
-export { type Message, type SignedRequest, Verifier } from "./verifier.js";
+  Coordinator,
+  lock,
+  outcome,
+  type RollBackOptions,
+  runSaga,
+  transaction,
+} from "./coordinator.js";
+export { Outcome } from "./coordinator/client.js";
+export type { CoordinatorOptions } from "./coordinator/settings.js";
+export type { KeyDatabase } from "./databases/key-database.js";
+export type { LocalTransaction } from "./databases/local-transaction.js";
+export { instrumentMysql2 } from "./databases/mysql/mysql2.js";
+export { instrumentKnex } from "./databases/orms/knex.js";
+export { instrumentPrisma } from "./databases/orms/prisma.js";
+export { instrumentSequelize } from "./databases/orms/sequelize.js";
+export { instrumentTypeOrm } from "./databases/orms/typeorm.js";
+export { instrumentPg } from "./databases/postgresql/pg.js";
+export { instrumentPostgres } from "./databases/postgresql/postgres-js.js";
+export type { HeldLock, LockOptions } from "./transactions/lock.js";
+export { afterCommit, afterRollback } from "./transactions/outcome-hooks.js";
+export { retry } from "./transactions/retry.js";
+export { type TransactionOptions, withXid } from "./transactions/run.js";

@@ -6,14 +6,14 @@ import { once } from "node:events";
 import { createServer, request, type Server } from "node:http";
 import type { AddressInfo } from "node:net";
 
-import type { Listener } from "./callback-mounts.js";
-import { Calls, checkDuration } from "./calls.js";
-import { withoutXid } from "./context.js";
-import { checksForTests, type DevProcess, startDev } from "./dev-process.js";
-import { AccedeError, messageOf } from "./errors.js";
-import { currentOverrides, type Overrides, setOverrides } from "./overrides.js";
-import { runTransaction } from "./transaction.js";
-import { exchange, type Json, parseObject } from "./transport.js";
+import type { Listener } from "./actions/callback-mounts.js";
+import { withoutXid } from "./context/current.js";
+import { AccedeError, messageOf } from "./context/errors.js";
+import { Calls, checkDuration } from "./coordinator/client.js";
+import { checksForTests, type DevProcess, startDev } from "./coordinator/dev-process.js";
+import { currentOverrides, type Overrides, setOverrides } from "./coordinator/overrides.js";
+import { exchange, type Json, parseObject } from "./coordinator/transport.js";
+import { runTransaction } from "./transactions/run.js";
 
 const SETTLE_MS = 10_000;
 const NO_CREDENTIALS = { token: "", caFile: "", certificateFile: "", keyFile: "" };

@@ -23,7 +23,7 @@ import {
 } from "./support.js";
 
 // The package does not export its rules.
-const { PoolQueue } = createRequire(import.meta.resolve("accede"))("./pool-queue.js");
+const { PoolQueue } = createRequire(import.meta.resolve("accede"))("./databases/pools/queue.js");
 const EVENTS = readFileSync(new URL("gate-events.txt", import.meta.url), "utf8");
 
 const numbersIn = (text) =>

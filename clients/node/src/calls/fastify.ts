@@ -1,0 +1,41 @@
+import type { IncomingMessage, ServerResponse } from "node:http";
+
+import { wrap } from "../context/hook.js";
+import type { MiddlewareOptions } from "./incoming.js";
+import { middleware, watchHandler } from "./middleware.js";
+
+// The parts of Fastify that are used here, so that it is not a dependency.
+interface Reply {
+  readonly raw: ServerResponse;
+}
+
+interface Hooks {
+  addHook(
+    name: "onRequest",
+    hook: (request: { raw: IncomingMessage }, reply: Reply, next: () => void) => void,
+  ): unknown;
+  addHook(name: "onRoute", hook: (route: { handler: unknown }) => void): unknown;
+}
+
+/** {@link middleware} for Fastify. Await `app.register(fastifyPlugin)` before the routes. */
+export function fastifyPlugin(
+  app: { addHook: unknown },
+  options: MiddlewareOptions,
+  done: () => void,
+): void {
+  const hooks = app as Hooks;
+  const join = middleware(options);
+  hooks.addHook("onRequest", (request, reply, next) => {
+    join(request.raw, reply.raw, next);
+  });
+  // Fastify only logs an error that comes after the reply.
+  hooks.addHook("onRoute", (route) => {
+    wrap(route, "handler", (_, args, handle) =>
+      watchHandler((args[1] as Reply).raw, () => handle(...args)),
+    );
+  });
+  done();
+}
+
+// Without this, Fastify would apply the hooks only to routes that the plugin itself adds.
+Object.assign(fastifyPlugin, { [Symbol.for("skip-override")]: true });

@@ -1,0 +1,95 @@
+import type { IncomingMessage, ServerResponse } from "node:http";
+
+import { bound, isOrdinary } from "../context/current.js";
+import { messageOf } from "../context/errors.js";
+import { HeldResponse } from "./buffered-response.js";
+import { watchExpressHandlers } from "./express.js";
+import { isSafeMethod } from "./headers.js";
+import { contextOf, type MiddlewareOptions, type RequestContext } from "./incoming.js";
+import { JoinedRequest } from "./joined-request.js";
+import { nameOfRequest } from "./outgoing.js";
+
+// In the global registry, so that a second copy of this package finds it too.
+const HELD: unique symbol = Symbol.for("accede.held");
+
+type Response = ServerResponse & {
+  [HELD]?: { context: RequestContext; held: HeldResponse; joined: JoinedRequest };
+};
+
+export type Middleware = (
+  request: IncomingMessage,
+  response: ServerResponse,
+  next: () => unknown,
+) => void;
+
+/**
+ * Returns middleware for Express, NestJS or `node:http` that runs each request in the transaction
+ * that its headers name. It holds that request's response until its work is in the transaction, and
+ * otherwise responds with 424. So does a repeat of a call that may have written. A request with
+ * invalid headers gets status 400.
+ */
+export function middleware(options: MiddlewareOptions = {}): Middleware {
+  // Express would otherwise leave every request unanswered.
+  if ("headers" in options) throw new TypeError("write app.use(middleware()), with parentheses");
+  return (request, response: Response, next) => {
+    // Express and Fastify may have changed `url`.
+    const url = (request as { originalUrl?: string }).originalUrl ?? request.url ?? "";
+    const isSafe = isSafeMethod(request.method ?? "");
+    let context: RequestContext;
+    let starting: Promise<boolean> | undefined;
+    try {
+      context = response[HELD]?.context ?? contextOf(request.headers, isSafe, options, url);
+    } catch (error) {
+      response.writeHead(400, { "content-type": "text/plain; charset=utf-8" });
+      response.end(messageOf(error));
+      return;
+    }
+    if (isOrdinary(context)) {
+      const ordinary = context;
+      response.once("close", () => {
+        ordinary.reads = "wait";
+      });
+    } else if (context) {
+      if (!response[HELD]) {
+        const joined = new JoinedRequest(context, nameOfRequest(request.method, url));
+        response[HELD] = { context, held: new HeldResponse(response, joined), joined };
+        if (!isSafe) starting = joined.start(joined.name);
+      }
+      watchExpressHandlers(request, reportError, track);
+    }
+    // Events come from the socket, whose context is not this request's. Body and upload parsers
+    // call the next handler from such an event.
+    request.emit = bound(context, request.emit.bind(request));
+    response.emit = bound(context, response.emit.bind(response));
+    const proceed = bound(context, () => void watchHandler(response, next));
+    if (!starting) proceed();
+    void starting?.then((mayRun) => {
+      if (mayRun) proceed();
+      // The held response turns this into 424.
+      else if (!response.headersSent) response.writeHead(200).end();
+    });
+  };
+}
+
+/** Runs a handler, and keeps the response from succeeding if it throws after responding. */
+export function watchHandler(response: Response, handler: () => unknown): unknown {
+  if (!response[HELD]) return handler();
+  const fail = (error: unknown): never => {
+    void reportError(response, error);
+    throw error;
+  };
+  try {
+    const result = handler();
+    return result instanceof Promise ? track(response, result.catch(fail)) : result;
+  } catch (error) {
+    return fail(error);
+  }
+}
+
+function track(response: Response, result: unknown): unknown {
+  return response[HELD] ? response[HELD].joined.track(result) : result;
+}
+
+function reportError(response: Response, error: unknown): Promise<unknown> | undefined {
+  return response[HELD]?.held.fail(error);
+}

@@ -1,0 +1,162 @@
+import type { Calls, State } from "../coordinator/client.js";
+import type { Hook } from "../transactions/outcome-hooks.js";
+import { checkedRefusal } from "./checks.js";
+import { inheritedScope } from "./current.js";
+import { messageOf, warn } from "./errors.js";
+import { LateWork } from "./late-work.js";
+import { PendingWork, type TaskKind } from "./pending-work.js";
+
+/** One `transaction` or request in a global transaction. All tasks that inherit it share it. */
+export class Scope {
+  readonly work: PendingWork = new PendingWork((reason) => {
+    this.markRollbackOnly(reason);
+  });
+  readonly late: LateWork = new LateWork(this);
+  readonly beganAt: number = performance.now();
+  /** The work of the request in which `transaction` began it, where that is known. */
+  enclosingWork: PendingWork | undefined;
+  /**
+   * What its `withXid` has left it open for. A synchronous function, as in `withXid(xid, next)`, has
+   * only started the work. After an asynchronous one, the tasks that remain have leaked.
+   */
+  leftOpenFor: "callbacks" | "leaked tasks" | undefined;
+  /** The message of a conflict after which nothing has committed or was repeated. */
+  conflict: string | undefined;
+  /** The requests that it has sent and that may write, unless their response has denied that. */
+  readonly writingCalls: Set<unknown> = new Set();
+  /** The ids of the calls that it has sent and that have not ended. */
+  readonly openCallIds: Set<string> = new Set();
+  /** The hooks that `transaction` will run. Unset where the decision is made elsewhere. */
+  hooks: Hook[] | undefined;
+  /** The coordinator that began the transaction. Unset where it was begun elsewhere. */
+  calls: Calls | undefined;
+  /** The coordinator's response to the commit or rollback. Unset where it was begun elsewhere. */
+  decision: State | undefined;
+  /** Whether it has rolled back, and its rows were seen to be restored. */
+  isUndone = false;
+  /** Whether a handler has yet to end its response. A stream's scope finishes before that. */
+  isResponding = false;
+  /** Whether its request's handler has called {@link safeToRepeat}. */
+  isSafeToRepeat = false;
+  /** An action, a saga or a call that it has made, which must not commit twice. */
+  remoteWork: string | undefined;
+  onRollbackOnly: (() => void) | undefined;
+  #hasWritten = false;
+  #rollbackReason: string | undefined;
+  #endListeners: (() => void)[] | undefined = [];
+
+  constructor(
+    readonly xid: string,
+    readonly origin: "transaction" | "request" | "withXid",
+    /** When the transaction times out, on the clock of `performance.now()`. */
+    readonly deadline?: number,
+    /** The id of the call that its request is an attempt of. */
+    readonly callId?: string,
+  ) {}
+
+  /** Whether its `transaction` has ended or its request has responded. It then takes no writes. */
+  get isFinished(): boolean {
+    return this.work.isClosed;
+  }
+
+  /** Whether only leaked tasks can still be in it. */
+  get isOver(): boolean {
+    return this.leftOpenFor === "leaked tasks" || (this.isFinished && !this.isResponding);
+  }
+
+  /** Whether its tasks are {@link LateWork}. */
+  get isLate(): boolean {
+    return this.isOver || this.leftOpenFor !== undefined;
+  }
+
+  /** Whether the decision may depend on its tasks, so that their reads must not wait for it. */
+  get mayAwaitTasks(): boolean {
+    return !this.isOver || (!this.isFinished && this.late.outcome === "active");
+  }
+
+  /** Whether it may have added something to the transaction that a commit would keep. */
+  get hasWritten(): boolean {
+    return this.#hasWritten || this.writingCalls.size > 0;
+  }
+
+  /** Whether its transaction is decided, its request is done, or its `withXid` has returned. */
+  get hasEnded(): boolean {
+    return this.#endListeners === undefined;
+  }
+
+  /** Why the transaction must not commit. */
+  get rollbackReason(): string | undefined {
+    return this.#rollbackReason;
+  }
+
+  onEnd(listener: () => void): void {
+    this.#endListeners?.push(listener);
+  }
+
+  end(): void {
+    const listeners = this.#endListeners ?? [];
+    this.#endListeners = undefined;
+    for (const listener of listeners) listener();
+  }
+
+  noteWrite(): void {
+    this.#hasWritten = true;
+  }
+
+  /** For its successful end. The proxy lets a conflict pass, because it expects a retry. */
+  checkConflict(): void {
+    if (this.conflict === undefined || this.#rollbackReason !== undefined) return;
+    const problem =
+      `a local transaction met a conflict (${this.conflict}) and was not repeated, so its work ` +
+      "is missing; put it inside retry, or let the error through";
+    const refusal = checkedRefusal("caught conflict", problem);
+    if (refusal) this.markRollbackOnly(refusal);
+  }
+
+  markRollbackOnly(reason: string): void {
+    if (this.#rollbackReason !== undefined) return;
+    this.#rollbackReason = reason;
+    this.onRollbackOnly?.();
+  }
+
+  /** Like `markRollbackOnly`, for callers that need to hear when it is too late. */
+  requestRollback(reason: string): void {
+    if (this.isFinished && this.#rollbackReason === undefined) {
+      warn(`it may be too late to roll back transaction ${this.xid}: ${reason}`);
+    }
+    this.markRollbackOnly(reason);
+  }
+
+  /** Runs work without which the transaction must not commit, even if its error is caught. */
+  require<T>(what: string, run: () => Promise<T>, kind: TaskKind = "plain"): Promise<T> {
+    return this.work.run(what, kind, async () => {
+      try {
+        return await run();
+      } catch (error) {
+        this.requestRollback(`${what} failed: ${messageOf(error)}`);
+        throw error;
+      }
+    });
+  }
+}
+
+/**
+ * Makes the running transaction roll back, even if its work returns. In a called service, the
+ * response becomes 424. The first reason counts.
+ */
+export function rollBackOnly(reason = "rollBackOnly was called"): void {
+  const scope = inheritedScope();
+  if (!scope) {
+    throw new Error("rollBackOnly needs a global transaction, and this task is not in one");
+  }
+  scope.requestRollback(reason);
+}
+
+/**
+ * Declares that the running request's writes are idempotent. If it then fails or is aborted, the
+ * transaction goes on, and the caller may repeat it. Does nothing outside a request with an XID.
+ */
+export function safeToRepeat(): void {
+  const scope = inheritedScope();
+  if (scope?.origin === "request") scope.isSafeToRepeat = true;
+}

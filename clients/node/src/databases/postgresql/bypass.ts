@@ -1,0 +1,83 @@
+// A hooked connection to PostgreSQL itself, where a write under an XID would be permanent. The
+// server is made to refuse it, because no reader of SQL can see into a function or a view.
+
+import { checkedRefusal, checksAreOn } from "../../context/checks.js";
+import { messageOf } from "../../context/errors.js";
+import { isEvidentWrite, mentionsWrite, type PostgresKind } from "../sql-text.js";
+
+export const BYPASS: string =
+  "this connection goes to the database itself, so its work would not be part of the global " +
+  "transaction; connect to accede proxy instead, do the work inside local, or upgrade the proxy";
+/** Unlike `SHOW accede.state`, this does not fail without the proxy. */
+export const STATE = "SELECT current_setting('accede.state', true)";
+const SERVER =
+  "SELECT CASE WHEN pg_is_in_recovery() THEN 'standby' " +
+  "WHEN current_setting('default_transaction_read_only')::bool THEN 'read-only' ELSE 'primary' END";
+/** The driver cannot always tell, as while an earlier BEGIN is on its way. */
+const IS_IN_TRANSACTION = "SELECT (now() <> statement_timestamp())::text";
+const READ_ONLY_VIOLATION = "25006";
+const UNSUPPORTED = "0A000";
+
+/** Runs a statement of this package, and resolves to its first value, or else to an empty text. */
+export type Ask = (sql: string) => Promise<string>;
+export type Peer = "proxy" | "primary" | "read-only" | "standby";
+
+/** The way to the database, which connections share if their pool does not tell them apart. */
+export interface Route {
+  peer?: Peer;
+  /** Whether a server has said that it is no standby, as after a promotion or a failover. */
+  hasLedToPrimary?: boolean;
+  /** Whether the proxy has `--reads wait`. Unset if the login was missed. */
+  readsCanWait?: boolean;
+}
+
+/** Makes one statement read-only, and leaves nothing behind in the session. */
+export interface Guard {
+  readonly before: string;
+  readonly after: string;
+  readonly isTransaction: boolean;
+}
+
+const TRANSACTION: Guard = { before: "BEGIN READ ONLY", after: "COMMIT", isTransaction: true };
+const SAVEPOINT: Guard = {
+  before: "SAVEPOINT accede_read; SET LOCAL transaction_read_only = on",
+  after: "RELEASE accede_read",
+  isTransaction: false,
+};
+
+export async function askPeer(ask: Ask): Promise<Peer> {
+  return (await ask(STATE)) ? "proxy" : ((await ask(SERVER)) as Peer);
+}
+
+/** A standby reports its promotion only with its next result, so a visible write is guarded there. */
+export function needsGuard({ peer, hasLedToPrimary = false }: Route, text: unknown): boolean {
+  return peer === "standby" ? hasLedToPrimary || mentionsWrite(text) : peer !== "proxy";
+}
+
+/** Throws if the statement must not run at all. Resolves to `undefined` if it runs unguarded. */
+export async function chooseGuard(
+  ask: Ask,
+  { peer }: Route,
+  text: unknown,
+  kind: PostgresKind | undefined,
+): Promise<Guard | undefined> {
+  const refusal = kind === "escape" ? BYPASS : peer === "primary" && checkedRefusal("bypass", BYPASS);
+  if (refusal) {
+    // The switch is not to blame for a write, which the guard would refuse anyway.
+    const message = `accede: ${isEvidentWrite(text) ? BYPASS : refusal}`;
+    // Like an error of the server, so that each library reports it as one.
+    throw Object.assign(new Error(message), { code: UNSUPPORTED, severity: "ERROR" });
+  }
+  // A read-only transaction cannot lock rows.
+  if (kind === "locking read" && !checksAreOn()) return undefined;
+  return (await ask(IS_IN_TRANSACTION)) === "false" ? TRANSACTION : SAVEPOINT;
+}
+
+/** Adds the true reason to a guard's error. In place, because the driver is about to pass it on. */
+export function explainRefusal(error: unknown): void {
+  const failure = Object(error) as { code?: unknown; stack?: string };
+  if (failure.code !== READ_ONLY_VIOLATION) return;
+  const message = `accede: ${BYPASS} (${messageOf(error)})`;
+  Reflect.set(failure, "stack", failure.stack?.replace(messageOf(error), message));
+  Object.assign(failure, { code: UNSUPPORTED, message });
+}

@@ -1,0 +1,61 @@
+import type { Peer, Route } from "./bypass.js";
+import {
+  noteParameter,
+  type PostgresSession,
+  ROUTE_PARAMETERS,
+  WRITTEN_PARAMETER,
+} from "./session.js";
+
+/**
+ * Follows the proxy's announcements to a pool of postgres.js, which does not say on which of its
+ * connections they arrive. A commit's result follows its announcement, so the session that gets a
+ * result from the same read of the socket has written. If the two arrive apart, the write counts for
+ * every session that may be committing under the announced XID.
+ */
+export class PoolRoute implements Route {
+  peer?: Peer;
+  hasLedToPrimary?: boolean;
+  readsCanWait?: boolean;
+  readonly sessions: Set<PostgresSession> = new Set();
+  /** The sessions whose callback of `sql.begin` has not returned, so that they cannot be committing. */
+  readonly midway: WeakSet<PostgresSession> = new WeakSet();
+  readonly #unclaimed: string[] = [];
+
+  constructor(parameters: Record<string, string>) {
+    for (const name of ROUTE_PARAMETERS) {
+      observe(parameters, name, (value) => {
+        noteParameter(this, name, value);
+      });
+    }
+    observe(parameters, WRITTEN_PARAMETER, (value) => {
+      this.#unclaimed.push(value);
+      const candidates = [...this.sessions].filter((session) => !this.midway.has(session));
+      // After all promises that this read settles.
+      queueMicrotask(() => {
+        process.nextTick(this.claimWrites.bind(this), candidates);
+      });
+    });
+  }
+
+  claimWrites(sessions: PostgresSession[]): void {
+    for (const value of this.#unclaimed.splice(0)) {
+      for (const session of sessions) session.noteWritten(value);
+    }
+  }
+}
+
+/** Not with the option `onparameter`, which the connections of version 3 have already copied. */
+function observe(
+  parameters: Record<string, string>,
+  name: string,
+  listener: (value: string) => unknown,
+): void {
+  let current = parameters[name];
+  Object.defineProperty(parameters, name, {
+    get: () => current,
+    set: (value: string) => {
+      current = value;
+      listener(value);
+    },
+  });
+}

@@ -1,0 +1,368 @@
+import { randomUUID } from "node:crypto";
+import { setTimeout as sleep } from "node:timers/promises";
+
+import {
+  type Attempt,
+  currentAttempt,
+  currentPlace,
+  currentReads,
+  currentScope,
+  currentWork,
+  inheritedScope,
+  type Reads,
+} from "../context/current.js";
+import { messageOf } from "../context/errors.js";
+import { outcomeCheck } from "../context/late-work.js";
+import type { OpenTransaction, PendingWork } from "../context/pending-work.js";
+import type { Scope } from "../context/scope.js";
+import { hasCode, isConflict, noteCommittedWrite, noteFailure } from "../transactions/retry.js";
+import { LateCommands } from "./late-commands.js";
+
+/** Only says when to ask the database. A rollback that this misses is taken to have lost writes. */
+const ROLLBACK = /^\s*(rollback|abort)\b/i;
+/** The answers to `SHOW accede.state` with which a rollback loses nothing. */
+const UNWRITTEN = new Set(["idle", "read", "locked"]);
+/** The SQLSTATEs of a write under the setting `closed`. */
+const REFUSALS = new Set(["0A000", "25006"]);
+/** Behind an open cursor, the answer would never come. */
+const ANSWER_MS = 5000;
+
+/** The texts that {@link sessionBehind} is sending, and the session that each has reached. */
+const probes = new Map<unknown, Session | undefined>();
+
+/** A statement, from the application's call until its result. */
+export interface Statement {
+  readonly text: unknown;
+  readonly scope: Scope | undefined;
+  readonly attempt: Attempt | undefined;
+  /** The value of `accede.xid` that it must run under. */
+  readonly setting: string;
+  readonly reads: Reads;
+  /** Whether to ask the database for earlier writes first, because afterwards it is too late. */
+  readonly asksFirst: boolean;
+  hadWritten?: boolean;
+  /** Whether it has failed without being sent. */
+  isRefused?: boolean;
+  onEnd?: (error: unknown) => void;
+  /** Call this before the application gets the result. `command` is the server's tag. */
+  readonly end: (error: unknown, command?: string) => void;
+}
+
+export interface Delivery {
+  /** If this returns a promise, the next statement waits for it. */
+  send(): void | Promise<void>;
+  fail(error: unknown): void;
+}
+
+/**
+ * One physical connection, for any driver: what the proxy was last told on it, and which scopes
+ * have used its open local transaction. A statement is sent only after the proxy has confirmed its
+ * setting, and statements keep their order.
+ */
+export abstract class Session implements OpenTransaction {
+  /** Runs a statement of this package, ahead of those that wait. */
+  protected abstract readonly run: (sql: string) => Promise<unknown>;
+  /** The scope that opened the connection, unless a hooked pool did. */
+  readonly #opener: WeakRef<Scope> | undefined;
+  /** Undefined if unknown, as after a failed SET, which may or may not have arrived. */
+  #told: string | undefined;
+  #toldReads: Reads | undefined = "wait";
+  readonly #waiting: [Statement, Delivery][] = [];
+  #drained = Promise.resolve();
+  readonly #lateCommands = new LateCommands();
+  readonly #statusListeners: (() => void)[] = [];
+  /** When the open local transaction began. */
+  #beganAt: number | undefined;
+  readonly #users = new Map<PendingWork, Scope | undefined>();
+  /** In the order in which the server gets them. */
+  readonly #running = new Set<Statement>();
+  /** The last statement, if it failed. */
+  #failed: Statement | undefined;
+  /** That of the last statement in a scope. */
+  #lastAttempt: Attempt | undefined;
+  #isClosed = false;
+  #cursor: Statement | undefined;
+  #nextStatus: { arrived: Promise<void>; resolve: () => void } | undefined;
+
+  constructor(told?: string, opener?: WeakRef<Scope>) {
+    this.#opener = opener;
+    this.#told = told;
+  }
+
+  get beganAt(): number | undefined {
+    return this.#beganAt;
+  }
+
+  /** Takes the driver's word on whether a local transaction is open. */
+  setStatus(isOpen: boolean): void {
+    this.#beganAt = isOpen ? (this.#beganAt ?? performance.now()) : undefined;
+    this.#nextStatus?.resolve();
+    this.#nextStatus = undefined;
+    for (const listener of this.#statusListeners.splice(0)) listener();
+    if (isOpen) return;
+    for (const work of this.#users.keys()) work.removeTransaction(this);
+    this.#users.clear();
+  }
+
+  /** For a driver that does not tell. The database is then asked, until the next `setStatus`. */
+  setStatusUnknown(): void {
+    // No attempt of `retry` can have started after this.
+    this.#beganAt = Infinity;
+  }
+
+  /** For a driver that reports an error before the status that follows it. */
+  expectStatus(): void {
+    let resolve!: () => void;
+    const arrived = new Promise<void>((given) => (resolve = given));
+    this.#nextStatus ??= { arrived, resolve };
+  }
+
+  /** Reports that the open local transaction, if any, has lost work. */
+  reportLoss(why: string): void {
+    for (const work of this.#users.keys()) work.reportFailure(why, work.needs(this));
+  }
+
+  /** A lost transaction stays pending until a failed statement has told the application. */
+  reportClose(isDeliberate: boolean): void {
+    this.#isClosed = true;
+    this.reportLoss("a connection was closed in a local transaction");
+    this.setStatus(this.#beganAt !== undefined && !isDeliberate && !this.#failed);
+  }
+
+  /** For a COMMIT that the driver has sent past this session. */
+  reportCommit(error?: unknown): void {
+    const commit = { text: "COMMIT", attempt: this.#lastAttempt };
+    for (const scope of this.scopes()) this.#noteResult({ ...commit, scope }, error, true);
+  }
+
+  async hasWritten(): Promise<boolean> {
+    const beganAt = this.#beganAt;
+    await this.#nextStatus?.arrived;
+    if (beganAt === undefined || beganAt !== this.#beganAt) return false;
+    return this.#cursor?.hadWritten ?? (await this.#askHasWritten());
+  }
+
+  /**
+   * Precedes `start`, and returns a promise only if that must be delayed for late work. A local
+   * transaction never waits, because it may hold locks.
+   */
+  turn(isStatement = true): Promise<void> | undefined {
+    const check = isStatement && !this.isKnownOpen ? outcomeCheck() : undefined;
+    const waits = check && currentScope()?.origin !== "withXid";
+    return this.#lateCommands.turn(waits ? check.then(() => this.#othersTransactionEnd()) : check);
+  }
+
+  /** Registers a statement of the running task. */
+  start(text: unknown, isCursor: boolean): Statement {
+    if (probes.size > 0 && probes.has(text)) probes.set(text, this);
+    // A local transaction that began before the global commit stays closed to its end.
+    const scope = currentScope() ?? this.#scopeInTransaction();
+    const work = currentWork();
+    this.#use(work, scope);
+    const involved = work ? [work, ...this.#users.keys()] : [...this.#users.keys()];
+    const isSetup = scope !== undefined && this.#opener?.deref() === scope;
+    const kind = isCursor ? "cursor" : isSetup ? "setup" : "plain";
+    const endTask = work?.start("a statement", kind);
+    const needing = involved.filter((user) => user.needs(this));
+    const isLate = needing.length > 0 || involved.some((user) => user.isSealed);
+    const isLateRollback = isLate && typeof text === "string" && ROLLBACK.test(text);
+    const statement: Statement = {
+      text,
+      scope,
+      attempt: currentAttempt(),
+      setting: scope?.isFinished ? "closed" : currentSetting(),
+      reads: currentReads(),
+      asksFirst: isLateRollback || (isCursor && this.#users.size > 0),
+      end: (error, command) => {
+        this.#running.delete(statement);
+        if (scope) this.#lastAttempt = statement.attempt;
+        statement.onEnd?.(error);
+        this.followResult?.(typeof text === "string" ? text : "", error, command);
+        this.#noteResult(statement, error, !this.isKnownOpen && command !== "ROLLBACK");
+        if (this.#cursor === statement) this.#cursor = undefined;
+        if (error) noteFailure(error, this.#beganAt);
+        if (statement.setting === "closed" && hasCode(error, REFUSALS))
+          scope?.late.reportRefusal("write");
+        const loss = lossOf(statement, error, command);
+        if (loss) for (const user of involved) user.reportFailure(loss, needing.includes(user));
+        this.#failed = error ? statement : undefined;
+        if (this.#isClosed) this.setStatus(false);
+        this.#use(work, scope);
+        endTask?.();
+      },
+    };
+    this.#running.add(statement);
+    if (isCursor) this.#cursor = statement;
+    return statement;
+  }
+
+  enqueue(statement: Statement, delivery: Delivery): void {
+    if (this.#waiting.push([statement, delivery]) === 1) this.#drained = this.#drain();
+  }
+
+  /** Resolves once no statement waits to be sent. */
+  drained(): Promise<void> {
+    return this.#drained;
+  }
+
+  /** For a use of the connection that must not overtake this package's own statements. */
+  whenIdle<T>(use: () => T): T | Promise<T> {
+    return this.#waiting.length > 0 ? this.#drained.then(use) : use();
+  }
+
+  /** Tells the proxy the running task's setting, ahead of its first statement. */
+  async prepare(): Promise<void> {
+    const statement = this.start("", false);
+    await new Promise<void>((send, fail) => {
+      this.enqueue(statement, { send, fail });
+    }).finally(() => {
+      statement.end(undefined);
+    });
+  }
+
+  /** Resolves to the proxy's word for what the open local transaction has done. */
+  protected abstract askState(isBeforeCursor: boolean): Promise<string>;
+
+  /** Whether an error leaves it unknown if the statement has committed writes. */
+  protected abstract mayHaveCommitted(text: string, error: unknown): boolean;
+
+  /** Sends the statement whose turn it is under its setting, or refuses it by throwing. */
+  protected abstract deliver(statement: Statement, delivery: Delivery): Promise<void>;
+
+  /** Sees each statement's result first. */
+  protected followResult?(text: string, error: unknown, command?: string): void;
+
+  protected get isKnownOpen(): boolean {
+    return Number.isFinite(this.#beganAt);
+  }
+
+  protected isRunning(statement: Statement): boolean {
+    return this.#running.has(statement);
+  }
+
+  /** The scopes of the open local transaction, and of the statement that the server is answering. */
+  protected scopes(): Scope[] {
+    return [this.#current?.scope, ...this.#users.values()].filter((scope) => scope !== undefined);
+  }
+
+  /** `by` has committed the writes. A library may send its COMMIT outside the scope, or unseen. */
+  protected noteCommit(scope: Scope, by: Partial<Statement> | undefined = this.#current): void {
+    scope.noteWrite();
+    noteCommittedWrite(by?.scope ? by.attempt : this.#lastAttempt);
+  }
+
+  /** Whether no statement waits, and the proxy has confirmed these settings. */
+  protected isIdleUnder(setting: string, reads: Reads): boolean {
+    return this.#waiting.length === 0 && this.#told === setting && this.#toldReads === reads;
+  }
+
+  protected async tell(setting: string): Promise<void> {
+    if (this.#told === setting) return;
+    this.#told = undefined;
+    await this.run(settingStatement(setting));
+    this.#told = setting;
+    this.#toldReads = "wait";
+  }
+
+  protected forgetSetting(): void {
+    this.#told = undefined;
+  }
+
+  protected async tellReads(reads: Reads): Promise<void> {
+    if (this.#toldReads === reads) return;
+    this.#toldReads = undefined;
+    await this.run(`SET accede.reads = '${reads}'`);
+    this.#toldReads = reads;
+  }
+
+  /** The statement that the server is answering. */
+  get #current(): Statement | undefined {
+    const [current] = this.#nextStatus ? [this.#failed] : this.#running;
+    return current;
+  }
+
+  /** The running task's scope, if that has used the open local transaction. */
+  #scopeInTransaction(): Scope | undefined {
+    const scope = inheritedScope();
+    // Without a status from the driver, the users of earlier local transactions remain.
+    if (scope?.isFinished && !this.isKnownOpen) this.#users.delete(scope.work);
+    return scope && this.#users.has(scope.work) ? scope : undefined;
+  }
+
+  /** Another task may have begun a local transaction while the running one was waiting. */
+  async #othersTransactionEnd(): Promise<void> {
+    while (this.isKnownOpen && !this.#isClosed && !this.#scopeInTransaction())
+      await new Promise<void>((resolve) => this.#statusListeners.push(resolve));
+  }
+
+  /** Also true if the local transaction has failed, or if no answer comes. */
+  #askHasWritten(isBeforeCursor = false): Promise<boolean> {
+    const answer = this.askState(isBeforeCursor).then(
+      (state) => !UNWRITTEN.has(state),
+      () => true,
+    );
+    return Promise.race([answer, sleep(ANSWER_MS, true, { ref: false })]);
+  }
+
+  #noteResult(statement: Partial<Statement>, error: unknown, commits: boolean): void {
+    const { text, scope, isRefused } = statement;
+    if (!scope) return;
+    if (!error) {
+      if (commits) scope.conflict = undefined;
+    } else if (isConflict(error)) scope.conflict = messageOf(error);
+    else if (!isRefused && this.mayHaveCommitted(typeof text === "string" ? text : "", error))
+      this.noteCommit(scope, statement);
+  }
+
+  #use(work: PendingWork | undefined, scope: Scope | undefined): void {
+    if (!work || this.#beganAt === undefined) return;
+    this.#users.set(work, scope);
+    work.addTransaction(this);
+  }
+
+  async #drain(): Promise<void> {
+    for (let next = this.#waiting[0]; next; next = this.#waiting[0]) {
+      const [statement, delivery] = next;
+      try {
+        if (statement.asksFirst)
+          statement.hadWritten = await this.#askHasWritten(statement === this.#cursor);
+        await this.deliver(statement, delivery);
+      } catch (error) {
+        statement.isRefused = true;
+        // Later, so that a callback that throws or sends again does not run inside this loop.
+        process.nextTick(delivery.fail.bind(delivery), error);
+      }
+      this.#waiting.shift();
+    }
+  }
+}
+
+/** Finds the hooked connection, if any, to which a library passes its statements. */
+export async function sessionBehind(run: (sql: string) => unknown): Promise<Session | undefined> {
+  const text = `SELECT '${randomUUID()}'`;
+  probes.set(text, undefined);
+  try {
+    await run(text);
+    return probes.get(text);
+  } finally {
+    probes.delete(text);
+  }
+}
+
+/** The value of `accede.xid` for a statement of the running task. */
+export function currentSetting(): string {
+  const place = currentPlace();
+  if (typeof place !== "object") return place === "local" ? place : "";
+  return place.isFinished ? "closed" : place.xid;
+}
+
+export function settingStatement(setting: string): string {
+  return `SET accede.xid = '${setting}'`;
+}
+
+function lossOf({ hadWritten }: Statement, error: unknown, command?: string): string | undefined {
+  if (error) return `a statement or commit failed: ${messageOf(error)}`;
+  // The server also answers the COMMIT of a failed transaction in this way.
+  const isUndone = command === "ROLLBACK" && hadWritten !== false;
+  return isUndone ? "a local transaction rolled back its writes" : undefined;
+}
