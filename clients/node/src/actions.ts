@@ -3,7 +3,6 @@ import {
   type FastifyPlugin,
   fastifyPluginOf,
   fetchHandlerOf,
-  type Listener,
   listenerOf,
 } from "./actions/callback-mounts.js";
 import { answer, type Callback, cannotBeStep, type Reply } from "./actions/callbacks.js";
@@ -11,10 +10,11 @@ import { type ActionHandlers, baseUrlOf, Definition } from "./actions/definition
 import { SagaStep, type StepOptions } from "./actions/saga.js";
 import { sign, Verifier } from "./actions/verifier.js";
 import { actionPaths } from "./calls/headers.js";
+import type { Calls } from "./context/coordinator-calls.js";
 import { ActionError } from "./context/errors.js";
 import { callsOf, type Coordinator } from "./coordinator.js";
-import { type Calls, defaultCalls } from "./coordinator/client.js";
-import { currentOverrides, type Overrides } from "./coordinator/overrides.js";
+import { defaultCalls } from "./coordinator/client.js";
+import { currentOverrides, type Listener, type Overrides } from "./coordinator/overrides.js";
 
 export interface ActionsOptions {
   /** The coordinator's secret for the URL. Pass two during a rotation. */

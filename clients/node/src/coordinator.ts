@@ -1,7 +1,9 @@
 import { runSagaAt, type SagaOptions, type SagaResults, type SagaStep } from "./actions/saga.js";
+import type { Calls } from "./context/coordinator-calls.js";
 import { OutcomeUnknownError } from "./context/errors.js";
+import type { Outcome } from "./context/outcome.js";
 import { parseXid } from "./context/xid.js";
-import { Calls, checkDuration, defaultCalls, type Outcome } from "./coordinator/client.js";
+import { checkDuration, defaultCalls, HttpCalls } from "./coordinator/client.js";
 import type { CoordinatorOptions } from "./coordinator/settings.js";
 import { type HeldLock, type LockOptions, runLocked } from "./transactions/lock.js";
 import { runTransaction, type TransactionOptions } from "./transactions/run.js";
@@ -24,7 +26,7 @@ export class Coordinator {
   }
 
   constructor(options: CoordinatorOptions = {}) {
-    this.#calls = new Calls(options);
+    this.#calls = new HttpCalls(options);
   }
 
   /**

@@ -21,7 +21,7 @@ export {
 export type { MiddlewareOptions } from "./calls/incoming.js";
 export { middleware, type Middleware } from "./calls/middleware.js";
 export type { ClientOptions } from "./calls/outgoing.js";
-export { currentXid, local, withoutXid } from "./context/current.js";
+export { currentXid, local, rollBackOnly, safeToRepeat, withoutXid } from "./context/current.js";
 export {
   AccedeError,
   ActionError,
@@ -36,7 +36,7 @@ export {
   RolledBackError,
   VerificationError,
 } from "./context/errors.js";
-export { rollBackOnly, safeToRepeat } from "./context/scope.js";
+export { Outcome } from "./context/outcome.js";
 export {
   Coordinator,
   lock,
@@ -45,7 +45,6 @@ export {
   runSaga,
   transaction,
 } from "./coordinator.js";
-export { Outcome } from "./coordinator/client.js";
 export type { CoordinatorOptions } from "./coordinator/settings.js";
 export type { KeyDatabase } from "./databases/key-database.js";
 export type { LocalTransaction } from "./databases/local-transaction.js";

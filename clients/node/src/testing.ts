@@ -6,13 +6,18 @@ import { once } from "node:events";
 import { createServer, request, type Server } from "node:http";
 import type { AddressInfo } from "node:net";
 
-import type { Listener } from "./actions/callback-mounts.js";
+import type { Json } from "./context/coordinator-calls.js";
 import { withoutXid } from "./context/current.js";
 import { AccedeError, messageOf } from "./context/errors.js";
-import { Calls, checkDuration } from "./coordinator/client.js";
+import { checkDuration, HttpCalls } from "./coordinator/client.js";
 import { checksForTests, type DevProcess, startDev } from "./coordinator/dev-process.js";
-import { currentOverrides, type Overrides, setOverrides } from "./coordinator/overrides.js";
-import { exchange, type Json, parseObject } from "./coordinator/transport.js";
+import {
+  currentOverrides,
+  type Listener,
+  type Overrides,
+  setOverrides,
+} from "./coordinator/overrides.js";
+import { exchange, parseObject } from "./coordinator/transport.js";
 import { runTransaction } from "./transactions/run.js";
 
 const SETTLE_MS = 10_000;
@@ -72,7 +77,7 @@ class Environment {
     this.secret = dev.secret;
     this.#dev = dev;
     this.#server = server;
-    const calls = new Calls({ addresses: dev.coordinator, ...NO_CREDENTIALS });
+    const calls = new HttpCalls({ addresses: dev.coordinator, ...NO_CREDENTIALS });
 
     const listeners: Listener[] = [];
     server.on("request", (incoming, response) => {

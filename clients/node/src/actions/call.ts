@@ -1,14 +1,15 @@
 // Calls an action inside a global transaction: registers it, runs it, and reports its end.
 
+import { forbidRetry } from "../context/attempts.js";
 import { checkedRefusal } from "../context/checks.js";
+import type { Calls } from "../context/coordinator-calls.js";
 import { currentWork, inheritedScope } from "../context/current.js";
 import { ActionError, messageOf, warn } from "../context/errors.js";
 import type { Scope } from "../context/scope.js";
 import { toDecimal } from "../context/xid.js";
-import { type Calls, newRequestId } from "../coordinator/client.js";
+import { newRequestId } from "../coordinator/client.js";
 import { toBase64 } from "../coordinator/json.js";
 import { isForgotten } from "../coordinator/transport.js";
-import { forbidRetry } from "../transactions/retry.js";
 import { type Definition, encode, type Invocation } from "./definition.js";
 
 /** Where the coordinator confirms or cancels the action. */

@@ -5,11 +5,11 @@ import type { IncomingMessage, ServerResponse } from "node:http";
 
 import { isCallback } from "../calls/headers.js";
 import { wrap } from "../context/hook.js";
+import type { Listener } from "../coordinator/overrides.js";
 import { type Callback, Rejection, type Reply } from "./callbacks.js";
 
 const MAX_BODY_BYTES = 2 * 1024 * 1024;
 
-export type Listener = (request: IncomingMessage, response: ServerResponse) => void;
 export type FastifyPlugin = (app: object, options: unknown, done: () => void) => void;
 type Answer = (callback: Callback) => Promise<Reply>;
 

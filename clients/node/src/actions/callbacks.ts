@@ -4,13 +4,15 @@ import { createHash } from "node:crypto";
 import type { IncomingHttpHeaders } from "node:http";
 
 import { CALLBACK_ID } from "../calls/headers.js";
+import type { Calls, Json } from "../context/coordinator-calls.js";
 import { withoutLock } from "../context/current.js";
 import { messageOf, RefusedError, VerificationError, warn } from "../context/errors.js";
+import { Outcome } from "../context/outcome.js";
 import { parseXid, quoted } from "../context/xid.js";
-import { type Calls, Outcome } from "../coordinator/client.js";
-import { isForgotten, type Json, parseObject } from "../coordinator/transport.js";
+import { isForgotten, parseObject } from "../coordinator/transport.js";
 import { cancelAgain, warnOvertaken } from "./call.js";
-import { type Definition, encode, type Handler, type Invocation } from "./definition.js";
+import { type Definition, encode, type Invocation } from "./definition.js";
+import type { Handler } from "./fence.js";
 import type { Verifier } from "./verifier.js";
 
 /** Tells the success of a confirm or a cancel from that of a catch-all route. */

@@ -6,14 +6,12 @@ import { quoted } from "../context/xid.js";
 import { checkDuration, checkOptions } from "../coordinator/client.js";
 import { isPlainObject, toJson } from "../coordinator/json.js";
 import type { LocalTransaction } from "../databases/local-transaction.js";
-import { fence } from "./fence.js";
+import { fence, type Handler } from "./fence.js";
 
 const NAME = /^(?!.*\.\.)[A-Za-z0-9][A-Za-z0-9._-]{0,99}$/;
 const MAX_BYTES = { input: 65_536, result: 16_384 };
 const DEFAULT_TIMEOUT_MS = 30_000;
 const OPTIONS = ["run", "confirm", "cancel", "timeoutMs"];
-
-export type Handler = "run" | "confirm" | "cancel";
 
 /** One call of an action, as its handlers see it. */
 export interface Call<Result = unknown> {

@@ -2,13 +2,12 @@
 
 import { ActionError, RefusedError } from "../context/errors.js";
 import { toDecimal } from "../context/xid.js";
+import type { Executor } from "../databases/executor.js";
 import {
-  type Executor,
   executorOf,
   explainMissingTable,
   type LocalTransaction,
 } from "../databases/local-transaction.js";
-import type { Handler } from "./definition.js";
 
 const TRIED = 0;
 const CONFIRMED = 1;
@@ -16,6 +15,8 @@ const CANCELED = 2;
 const CANCELED_FIRST = 3;
 /** Tells a new row from one that was there. It never commits. */
 const ENTERED = 5;
+
+export type Handler = "run" | "confirm" | "cancel";
 
 /** All of this is validated, and so is safe to put into SQL. */
 export interface Entry {

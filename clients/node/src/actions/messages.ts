@@ -2,14 +2,11 @@ import { randomUUID } from "node:crypto";
 import { isMap, isSet } from "node:util/types";
 
 import { currentScope } from "../context/current.js";
+import { outcomeCheck } from "../context/decision-wait.js";
 import { MessageError, messageOf } from "../context/errors.js";
-import { outcomeCheck } from "../context/late-work.js";
 import { hasLoneSurrogate } from "../coordinator/json.js";
-import {
-  type Executor,
-  executorOf,
-  type LocalTransaction,
-} from "../databases/local-transaction.js";
+import type { Executor } from "../databases/executor.js";
+import { executorOf, type LocalTransaction } from "../databases/local-transaction.js";
 import {
   isObjectOfStrings,
   type Message,

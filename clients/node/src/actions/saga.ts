@@ -1,24 +1,23 @@
+import { forbidRetry } from "../context/attempts.js";
+import type { Calls, Json } from "../context/coordinator-calls.js";
 import { currentScope } from "../context/current.js";
 import { ActionError, messageOf, OutcomeUnknownError } from "../context/errors.js";
+import { Outcome, type State, UNDO_WAIT_MS } from "../context/outcome.js";
 import type { Scope } from "../context/scope.js";
 import { quoted, toDecimal } from "../context/xid.js";
 import {
-  type Calls,
   checkDuration,
   checkName,
   checkOptions,
   DEFAULT_TIMEOUT_MS,
   newRequestId,
-  Outcome,
   rolledBackError,
-  type State,
   stateOf,
-  UNDO_WAIT_MS,
 } from "../coordinator/client.js";
 import { fromBase64, toBase64 } from "../coordinator/json.js";
-import { type Json, Refused } from "../coordinator/transport.js";
+import { Refused } from "../coordinator/transport.js";
 import { scopeToJoin } from "../transactions/joining.js";
-import { forbidEnclosingRetries, forbidRetry } from "../transactions/retry.js";
+import { forbidEnclosingRetries } from "../transactions/retry.js";
 import { checkNotEnclosed, checkOpen } from "./call.js";
 import { baseUrlOf, checkActionName, encode } from "./definition.js";
 

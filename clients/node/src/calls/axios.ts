@@ -1,6 +1,6 @@
 import { currentScope } from "../context/current.js";
+import { decisionWait } from "../context/decision-wait.js";
 import { once, wrap } from "../context/hook.js";
-import { decisionWait } from "../context/late-work.js";
 import type { Scope } from "../context/scope.js";
 import { hasNoContext } from "./fetch.js";
 import { CONTEXT_HEADER, isSafeMethod } from "./headers.js";

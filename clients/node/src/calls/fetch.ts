@@ -1,6 +1,6 @@
 import { hasSafetyLevel } from "../context/checks.js";
 import { currentPlace, currentScope } from "../context/current.js";
-import { decisionWait } from "../context/late-work.js";
+import { decisionWait } from "../context/decision-wait.js";
 import { CONTEXT_HEADER, isSafeMethod, writeHeaders } from "./headers.js";
 import { admitWrite, type ClientOptions, nameOfRequest, OutgoingCall } from "./outgoing.js";
 

@@ -1,9 +1,9 @@
 // Interceptors for @grpc/grpc-js.
 
 import { bound, currentContext, currentScope, isOrdinary, runIn } from "../context/current.js";
+import { decisionWait } from "../context/decision-wait.js";
 import { messageOf } from "../context/errors.js";
 import { wrap } from "../context/hook.js";
-import { decisionWait } from "../context/late-work.js";
 import type { Scope } from "../context/scope.js";
 import { hasNoContext } from "./fetch.js";
 import { delayedCall } from "./grpc-delay.js";

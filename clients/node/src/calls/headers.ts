@@ -1,8 +1,9 @@
 import type { IncomingHttpHeaders } from "node:http";
 
 import { messageOf } from "../context/errors.js";
-import { Scope } from "../context/scope.js";
+import type { Scope } from "../context/scope.js";
 import { parseXid, quoted } from "../context/xid.js";
+import { newScope } from "../coordinator/new-scope.js";
 
 export const XID_HEADER = "x-accede-xid";
 /** Confirms in a response that its request has joined this XID. */
@@ -85,7 +86,7 @@ export function readHeaders(headers: IncomingHttpHeaders): Scope | undefined {
   const left = read(headers, DEADLINE_HEADER, parseMilliseconds);
   const deadline = left.length === 0 ? undefined : performance.now() + Math.min(...left);
   const callId = only("calls", read(headers, CALL_HEADER, parseCallId));
-  return new Scope(xid, "request", deadline, callId);
+  return newScope(xid, "request", deadline, callId);
 }
 
 /** The values of a header that may be repeated, which Node and gateways join with commas. */

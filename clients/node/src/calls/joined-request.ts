@@ -1,7 +1,8 @@
 import { checkedRefusal } from "../context/checks.js";
 import { messageOf, warn } from "../context/errors.js";
+import { Outcome } from "../context/outcome.js";
 import type { Scope } from "../context/scope.js";
-import { defaultCalls, Outcome } from "../coordinator/client.js";
+import { defaultCalls } from "../coordinator/client.js";
 import { CALL_HEADER, JOINED_HEADER, WRITTEN_HEADER } from "./headers.js";
 import { CallPermit } from "./permit.js";
 

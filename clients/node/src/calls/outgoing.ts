@@ -1,10 +1,10 @@
 import { randomBytes } from "node:crypto";
 import { finished } from "node:stream";
 
+import { forbidRetry, noteLenientCall } from "../context/attempts.js";
 import { checkedRefusal, hasSafetyLevel } from "../context/checks.js";
 import { AccedeError, messageOf } from "../context/errors.js";
 import type { Scope } from "../context/scope.js";
-import { forbidRetry, noteLenientCall } from "../transactions/retry.js";
 import {
   CALL_HEADER,
   type HeaderReader,

@@ -2,10 +2,10 @@
 
 import { randomBytes } from "node:crypto";
 
+import type { Json } from "../context/coordinator-calls.js";
 import { messageOf } from "../context/errors.js";
 import { toDecimal } from "../context/xid.js";
 import { defaultCalls } from "../coordinator/client.js";
-import type { Json } from "../coordinator/transport.js";
 
 /** The coordinator waits this long for an earlier attempt to be released. */
 const START_WAIT = { longerMs: 3000, blocksMs: 3000 };

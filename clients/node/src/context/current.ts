@@ -1,7 +1,7 @@
 import { AsyncLocalStorage } from "node:async_hooks";
 
 import type { PendingWork } from "./pending-work.js";
-import type { Scope } from "./scope.js";
+import type { Attempt, Scope } from "./scope.js";
 
 /** A request that `localByDefault` runs inside `local`, with the tasks that outlive it. */
 export interface OrdinaryRequest {
@@ -19,18 +19,6 @@ interface Outside {
 
 /** A value of `accede.reads`: whether reads wait for the undecided writers of their rows. */
 export type Reads = "wait" | "nowait";
-
-/** One run of the work of `retry` in a global transaction. */
-export interface Attempt {
-  readonly scope: Scope;
-  readonly outer: Attempt | undefined;
-  hasFailed: boolean;
-  isRepeated?: boolean;
-  /** What it has done that a failed local transaction does not take back. */
-  unrepeatable?: string;
-  /** A call that may write, through a client that is not strict. */
-  lenientCall?: string;
-}
 
 /** The named lock whose work has started the running task. */
 export interface EnclosingLock {
@@ -179,4 +167,41 @@ export function localBeforeDecision<T>(work: () => T): Promise<Awaited<T>> {
 /** Runs `work` as if it had lost its XID, so `accede.xid=required` refuses its writes. */
 export function withoutXid<T>(work: () => T): Promise<Awaited<T>> {
   return awaitIn({ place: "suspended", enclosing: enclosingTransaction() }, work);
+}
+
+/**
+ * Makes the running transaction roll back, even if its work returns. In a called service, the
+ * response becomes 424. The first reason counts.
+ */
+export function rollBackOnly(reason = "rollBackOnly was called"): void {
+  const scope = inheritedScope();
+  if (!scope) {
+    throw new Error("rollBackOnly needs a global transaction, and this task is not in one");
+  }
+  scope.requestRollback(reason);
+}
+
+/**
+ * Declares that the running request's writes are idempotent. If it then fails or is aborted, the
+ * transaction goes on, and the caller may repeat it. Does nothing outside a request with an XID.
+ */
+export function safeToRepeat(): void {
+  const scope = inheritedScope();
+  if (scope?.origin === "request") scope.isSafeToRepeat = true;
+}
+
+/** Runs `work` as pending work of the current scope, if there is one. */
+export function tracked<T>(what: string, work: () => T): T | Promise<Awaited<T>> {
+  const end = currentWork()?.start(what);
+  if (!end) return work();
+  return (async (): Promise<Awaited<T>> => {
+    try {
+      return await work();
+    } catch (error) {
+      end(error);
+      throw error;
+    } finally {
+      end();
+    }
+  })();
 }

@@ -1,11 +1,9 @@
 // Tasks that outlive their request, their `transaction` or their `withXid`.
 
-import { type Calls, defaultCalls, Outcome, UNDO_WAIT_MS } from "../coordinator/client.js";
-import { poller } from "../coordinator/poller.js";
-import { isForgotten } from "../coordinator/transport.js";
 import { blameChecks } from "./checks.js";
-import { currentScope } from "./current.js";
+import type { Calls, DecisionSource } from "./coordinator-calls.js";
 import { messageOf, warn, warnOnce } from "./errors.js";
+import { Outcome, UNDO_WAIT_MS } from "./outcome.js";
 import type { Scope } from "./scope.js";
 
 const LONG_WAIT_MS = 5000;
@@ -22,6 +20,7 @@ const ONE_TRY = { forMs: 0, blocksMs: 2000 };
  */
 export class LateWork {
   readonly #scope: Scope;
+  readonly #source: DecisionSource;
   #outcome: Outcome | "unknown" = Outcome.ACTIVE;
   #refusalReason = "it did so before it could wait for the decision";
   /** The wait or the question that is under way, which all tasks share. */
@@ -29,8 +28,9 @@ export class LateWork {
   #isUnreachable = false;
   #hasWarned = false;
 
-  constructor(scope: Scope) {
+  constructor(scope: Scope, source: DecisionSource) {
     this.#scope = scope;
+    this.#source = source;
   }
 
   /** A commit counts once its rows are visible, and a rollback once its undo was awaited. */
@@ -81,7 +81,7 @@ export class LateWork {
       "local for work that it awaits";
     const timer = setTimeout(warnOnce, LONG_WAIT_MS, "long wait of late work", advice);
     try {
-      const state = await poller.decision(xid, deadline, this.#calls, SILENCE_MS);
+      const state = await this.#source.decision(xid, deadline, this.#calls, SILENCE_MS);
       await this.#calls.awaitUndo(state, UNDO_WAIT_MS);
       this.settle(state.outcome);
     } catch (error) {
@@ -101,34 +101,12 @@ export class LateWork {
       if (state.outcome === Outcome.COMMITTED && !state.isHidden) this.settle(state.outcome);
       else await this.#wait();
     } catch (error) {
-      if (isForgotten(error)) this.#outcome = "unknown";
+      if (this.#source.isForgotten(error)) this.#outcome = "unknown";
       else this.#isUnreachable = true;
     }
   }
 
   get #calls(): Calls {
-    return this.#scope.calls ?? defaultCalls();
+    return this.#scope.calls ?? this.#source.defaultCalls();
   }
-}
-
-/**
- * Precedes a checkout or a call. Returns a promise only if the running task must wait for its
- * transaction's decision. The promise also resolves when `signal` aborts.
- */
-export function decisionWait(signal?: AbortSignal | null): Promise<void> | undefined {
-  return currentScope()?.origin === "withXid" ? undefined : outcomeCheck(signal);
-}
-
-/** Precedes a statement or a transaction. Like {@link decisionWait}, but a task of `withXid` asks. */
-export function outcomeCheck(signal?: AbortSignal | null): Promise<void> | undefined {
-  const learning = signal?.aborted ? undefined : currentScope()?.late.learn();
-  if (!learning || !signal) return learning;
-  return new Promise((resolve) => {
-    const proceed = (): void => {
-      signal.removeEventListener("abort", proceed);
-      resolve();
-    };
-    signal.addEventListener("abort", proceed);
-    void learning.then(proceed);
-  });
 }

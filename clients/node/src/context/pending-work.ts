@@ -2,7 +2,6 @@ import { AsyncLocalStorage } from "node:async_hooks";
 import { setImmediate as nextTurn } from "node:timers/promises";
 
 import { checkedRefusal } from "./checks.js";
-import { currentWork } from "./current.js";
 import { messageOf } from "./errors.js";
 
 /**
@@ -257,19 +256,3 @@ export class PendingWork {
 }
 
 export const CONNECTION_WAIT = "a wait for a database connection";
-
-/** Runs `work` as pending work of the current scope, if there is one. */
-export function tracked<T>(what: string, work: () => T): T | Promise<Awaited<T>> {
-  const end = currentWork()?.start(what);
-  if (!end) return work();
-  return (async (): Promise<Awaited<T>> => {
-    try {
-      return await work();
-    } catch (error) {
-      end(error);
-      throw error;
-    } finally {
-      end();
-    }
-  })();
-}

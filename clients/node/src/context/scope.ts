@@ -1,17 +1,36 @@
-import type { Calls, State } from "../coordinator/client.js";
-import type { Hook } from "../transactions/outcome-hooks.js";
 import { checkedRefusal } from "./checks.js";
-import { inheritedScope } from "./current.js";
+import type { Calls, DecisionSource } from "./coordinator-calls.js";
 import { messageOf, warn } from "./errors.js";
 import { LateWork } from "./late-work.js";
+import type { Outcome, State } from "./outcome.js";
 import { PendingWork, type TaskKind } from "./pending-work.js";
+
+/** One run of the work of `retry` in a global transaction. */
+export interface Attempt {
+  readonly scope: Scope;
+  readonly outer: Attempt | undefined;
+  hasFailed: boolean;
+  isRepeated?: boolean;
+  /** What it has done that a failed local transaction does not take back. */
+  unrepeatable?: string;
+  /** A call that may write, through a client that is not strict. */
+  lenientCall?: string;
+}
+
+/** What `afterCommit` or `afterRollback` has registered. */
+export interface Hook {
+  readonly on: Outcome;
+  readonly run: () => unknown;
+  /** The attempt of `retry` whose failure discards the hook. */
+  readonly attempt?: Attempt | undefined;
+}
 
 /** One `transaction` or request in a global transaction. All tasks that inherit it share it. */
 export class Scope {
   readonly work: PendingWork = new PendingWork((reason) => {
     this.markRollbackOnly(reason);
   });
-  readonly late: LateWork = new LateWork(this);
+  readonly late: LateWork;
   readonly beganAt: number = performance.now();
   /** The work of the request in which `transaction` began it, where that is known. */
   enclosingWork: PendingWork | undefined;
@@ -46,13 +65,16 @@ export class Scope {
   #endListeners: (() => void)[] | undefined = [];
 
   constructor(
+    decisions: DecisionSource,
     readonly xid: string,
     readonly origin: "transaction" | "request" | "withXid",
     /** When the transaction times out, on the clock of `performance.now()`. */
     readonly deadline?: number,
     /** The id of the call that its request is an attempt of. */
     readonly callId?: string,
-  ) {}
+  ) {
+    this.late = new LateWork(this, decisions);
+  }
 
   /** Whether its `transaction` has ended or its request has responded. It then takes no writes. */
   get isFinished(): boolean {
@@ -138,25 +160,4 @@ export class Scope {
       }
     });
   }
-}
-
-/**
- * Makes the running transaction roll back, even if its work returns. In a called service, the
- * response becomes 424. The first reason counts.
- */
-export function rollBackOnly(reason = "rollBackOnly was called"): void {
-  const scope = inheritedScope();
-  if (!scope) {
-    throw new Error("rollBackOnly needs a global transaction, and this task is not in one");
-  }
-  scope.requestRollback(reason);
-}
-
-/**
- * Declares that the running request's writes are idempotent. If it then fails or is aborted, the
- * transaction goes on, and the caller may repeat it. Does nothing outside a request with an XID.
- */
-export function safeToRepeat(): void {
-  const scope = inheritedScope();
-  if (scope?.origin === "request") scope.isSafeToRepeat = true;
 }

@@ -1,6 +1,7 @@
 import { randomBytes } from "node:crypto";
 import { setTimeout as sleep } from "node:timers/promises";
 
+import type { Calls, Json, Patience } from "../context/coordinator-calls.js";
 import { currentLock } from "../context/current.js";
 import {
   BeginError,
@@ -9,11 +10,12 @@ import {
   RolledBackError,
   warn,
 } from "../context/errors.js";
+import { Outcome, type State } from "../context/outcome.js";
 import { fromDecimal, toDecimal } from "../context/xid.js";
 import { toBase64 } from "./json.js";
 import { currentOverrides } from "./overrides.js";
 import { type CoordinatorOptions, Settings } from "./settings.js";
-import { type Json, Transport } from "./transport.js";
+import { Transport } from "./transport.js";
 
 const MAX_DURATION_MS = 24 * 60 * 60 * 1000;
 const MAX_NAME_BYTES = 128;
@@ -23,40 +25,9 @@ const RETRY_MS = 5000;
 const COMMIT_RETRY_MS = 30_000;
 const FIRST_POLL_MS = 2;
 const LONGEST_POLL_MS = 200;
-export const UNDO_WAIT_MS = 5000;
 export const DEFAULT_TIMEOUT_MS = 60_000;
 
-export const Outcome = {
-  ACTIVE: "active",
-  COMMITTED: "committed",
-  ROLLED_BACK: "rolled-back",
-} as const;
-export type Outcome = (typeof Outcome)[keyof typeof Outcome];
-
-/** What the coordinator says of a transaction. */
-export interface State {
-  readonly xid: string;
-  readonly outcome: Outcome;
-  /** Goes on changing after the decision, while the branches finish. */
-  readonly status: unknown;
-  /** It has committed, but a held session's rows are not visible yet. */
-  readonly isHidden: boolean;
-  /** It was rolled back for a deadlock or a serialization failure. */
-  readonly isRetryable: boolean;
-  readonly reason: { readonly code?: string; readonly detail?: string };
-}
-
-interface Patience {
-  /** How long the call is retried. Defaults to the coordinator's `retryForMs`. */
-  readonly forMs?: number;
-  /** Added to that, for a call that waits at the coordinator. */
-  readonly longerMs?: number;
-  /** How long an attempt is left to wait, as for a call that is not idempotent. */
-  readonly blocksMs?: number;
-}
-
-/** The calls to one coordinator or cluster. */
-export class Calls {
+export class HttpCalls implements Calls {
   readonly #transport: Transport;
   readonly #retryForMs: number | undefined;
 
@@ -66,7 +37,6 @@ export class Calls {
     checkDuration("retryForMs", this.#retryForMs ?? RETRY_MS);
   }
 
-  /** Makes any call, such as `Actions/Add`. It is repeated if `read` throws. */
   call<T>(
     method: string,
     request: Json | (() => Json),
@@ -76,7 +46,6 @@ export class Calls {
     return this.#transport.call(method, request, forMs + longerMs, read, blocksMs);
   }
 
-  /** Resolves to the new XID. Under a named lock, it commits only while that is held. */
   async begin(name: string, timeoutMs: number): Promise<string> {
     const lock = currentLock();
     try {
@@ -96,7 +65,6 @@ export class Calls {
     }
   }
 
-  /** Resolves to the decision, which may be a rollback. `result` is kept for a claimed key. */
   async commit(xid: string, result?: string): Promise<State> {
     const method = result === undefined ? "Transactions/Commit" : "Keys/Commit";
     const request = { xid: toDecimal(xid), result: result && toBase64(result) };
@@ -119,7 +87,6 @@ export class Calls {
     return this.call("Transactions/RollBack", request, read, patience);
   }
 
-  /** Warns instead of throwing, because the caller must get the error of its own work. */
   async tryRollBack(xid: string, reason: unknown): Promise<State | undefined> {
     const complain = (problem: string): void => {
       warn(`cannot roll back transaction ${xid}: ${problem}`);
@@ -139,7 +106,6 @@ export class Calls {
     return this.call("Transactions/GetOutcome", { xid: toDecimal(xid) }, read, patience);
   }
 
-  /** After a rollback, waits until its rows are restored. Warns and resolves to false if not. */
   async awaitUndo({ xid, outcome, status }: State, forMs: number): Promise<boolean> {
     if (outcome !== Outcome.ROLLED_BACK || forMs === 0) return status === "STATUS_ROLLED_BACK";
     const deadline = performance.now() + forMs;
@@ -163,7 +129,7 @@ export class Calls {
 let fromEnvironment: Calls | undefined;
 
 export function defaultCalls(): Calls {
-  return currentOverrides()?.calls ?? (fromEnvironment ??= new Calls({}));
+  return currentOverrides()?.calls ?? (fromEnvironment ??= new HttpCalls({}));
 }
 
 /** Lets the coordinator recognize a retry. */

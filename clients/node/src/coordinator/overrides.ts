@@ -1,5 +1,8 @@
-import type { Listener } from "../actions/callback-mounts.js";
-import type { Calls } from "./client.js";
+import type { IncomingMessage, ServerResponse } from "node:http";
+
+import type { Calls } from "../context/coordinator-calls.js";
+
+export type Listener = (request: IncomingMessage, response: ServerResponse) => void;
 
 /** What `accede/testing` replaces while its environment runs. */
 export interface Overrides {

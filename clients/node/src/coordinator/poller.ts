@@ -1,6 +1,7 @@
+import type { Calls } from "../context/coordinator-calls.js";
 import { runIn } from "../context/current.js";
 import { messageOf, warn } from "../context/errors.js";
-import { type Calls, Outcome, type State } from "./client.js";
+import { Outcome, type State } from "../context/outcome.js";
 import { isForgotten, Refused } from "./transport.js";
 
 const FIRST_PAUSE_MS = 10;

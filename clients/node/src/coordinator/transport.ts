@@ -3,6 +3,7 @@ import https from "node:https";
 import { text } from "node:stream/consumers";
 import { setTimeout as sleep } from "node:timers/promises";
 
+import type { Json } from "../context/coordinator-calls.js";
 import { messageOf } from "../context/errors.js";
 import { describeProcess } from "./process-header.js";
 import type { Credentials, Settings } from "./settings.js";
@@ -16,8 +17,6 @@ const TRANSIENT_REFUSALS = new Set([
   "SHUTTING_DOWN",
   "UNKNOWN_OUTCOME",
 ]);
-
-export type Json = Partial<Record<string, unknown>>;
 
 /** The coordinator will not do this, and a retry does not help. */
 export class Refused extends Error {

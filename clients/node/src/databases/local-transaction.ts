@@ -1,6 +1,7 @@
 import { type AccedeError, messageOf } from "../context/errors.js";
+import { hasCode } from "../context/failures.js";
 import { isHooked } from "../context/hook.js";
-import { hasCode } from "../transactions/retry.js";
+import type { Executor } from "./executor.js";
 import { isInTransaction, isMysqlConnection, mysqlDriverOf } from "./mysql/driver.js";
 import { kyselyExecutor, type KyselyTransaction } from "./orms/kysely.js";
 
@@ -79,19 +80,6 @@ export type LocalTransaction =
   | DrizzleTransaction
   | DrizzleMysqlTransaction
   | PostgresTransaction;
-
-/** The same for all libraries. */
-export interface Executor {
-  /** The library's name for the database, such as `postgres`, `postgresql` or `mariadb`. */
-  readonly database: string;
-  /** Whether its statements run under the XID of the task that sends them. */
-  readonly isHooked: boolean;
-  /** Resolves to the number of rows that were written. */
-  run(sql: string, values: unknown[]): PromiseLike<number | null | undefined>;
-  rows(sql: string): PromiseLike<object[]>;
-  /** When the local transaction began, if its connection is hooked. */
-  readonly beganAt: number | undefined;
-}
 
 type Failure = new (message: string, options?: ErrorOptions) => AccedeError;
 

@@ -1,8 +1,8 @@
 import { randomUUID } from "node:crypto";
 import { setTimeout as sleep } from "node:timers/promises";
 
+import { noteCommittedWrite } from "../context/attempts.js";
 import {
-  type Attempt,
   currentAttempt,
   currentPlace,
   currentReads,
@@ -11,11 +11,11 @@ import {
   inheritedScope,
   type Reads,
 } from "../context/current.js";
+import { outcomeCheck } from "../context/decision-wait.js";
 import { messageOf } from "../context/errors.js";
-import { outcomeCheck } from "../context/late-work.js";
+import { hasCode, isConflict, noteFailure } from "../context/failures.js";
 import type { OpenTransaction, PendingWork } from "../context/pending-work.js";
-import type { Scope } from "../context/scope.js";
-import { hasCode, isConflict, noteCommittedWrite, noteFailure } from "../transactions/retry.js";
+import type { Attempt, Scope } from "../context/scope.js";
 import { LateCommands } from "./late-commands.js";
 
 /** Only says when to ask the database. A rollback that this misses is taken to have lost writes. */

@@ -2,10 +2,11 @@
 
 import { checkedRefusal } from "../context/checks.js";
 import { currentScope } from "../context/current.js";
+import { outcomeCheck } from "../context/decision-wait.js";
 import { RolledBackError, warnOnce } from "../context/errors.js";
-import { outcomeCheck } from "../context/late-work.js";
+import { Outcome } from "../context/outcome.js";
 import type { Scope } from "../context/scope.js";
-import { defaultCalls, Outcome } from "../coordinator/client.js";
+import { defaultCalls } from "../coordinator/client.js";
 
 /** For late work. Resolves to `undefined` if `what` must begin a new transaction. */
 export async function scopeToJoin(what: string, signal?: AbortSignal): Promise<Scope | undefined> {

@@ -1,6 +1,7 @@
 import { createHash } from "node:crypto";
 
 import { checkedRefusal, hasSafetyLevel } from "../context/checks.js";
+import type { Calls, Json } from "../context/coordinator-calls.js";
 import {
   AccedeError,
   BeginError,
@@ -8,14 +9,13 @@ import {
   KeyReusedError,
   messageOf,
 } from "../context/errors.js";
+import { hasCode } from "../context/failures.js";
 import { quoted, toDecimal } from "../context/xid.js";
-import type { Calls } from "../coordinator/client.js";
 import { fromBase64, hasLoneSurrogate, toJson, toSortedJson } from "../coordinator/json.js";
 import { currentOverrides } from "../coordinator/overrides.js";
-import type { Json } from "../coordinator/transport.js";
 import { type KeyDatabase, type Query, queryOf } from "../databases/key-database.js";
 import { explainMissingTable } from "../databases/local-transaction.js";
-import { hasCode, retry } from "./retry.js";
+import { retry } from "./retry.js";
 
 const MAX_KEY_BYTES = 255;
 const MAX_RESULT_BYTES = 65_536;

@@ -1,3 +1,4 @@
+import type { Calls, Json } from "../context/coordinator-calls.js";
 import { currentLock, currentScope, type EnclosingLock, runUnder } from "../context/current.js";
 import {
   AccedeError,
@@ -6,8 +7,8 @@ import {
   messageOf,
   warn,
 } from "../context/errors.js";
-import { type Calls, checkDuration, checkName, checkOptions } from "../coordinator/client.js";
-import { type Json, Refused } from "../coordinator/transport.js";
+import { checkDuration, checkName, checkOptions } from "../coordinator/client.js";
+import { Refused } from "../coordinator/transport.js";
 
 const DEFAULT_WAIT_MS = 10_000;
 const DEFAULT_TERM_MS = 30_000;

@@ -1,29 +1,12 @@
-import {
-  type Attempt,
-  currentAttempt,
-  currentScope,
-  local,
-  withoutLock,
-} from "../context/current.js";
+import type { Calls } from "../context/coordinator-calls.js";
+import { currentAttempt, currentScope, local, withoutLock } from "../context/current.js";
 import { AccedeError, messageOf, warn } from "../context/errors.js";
-import type { Scope } from "../context/scope.js";
-import {
-  type Calls,
-  defaultCalls,
-  Outcome,
-  type State,
-  UNDO_WAIT_MS,
-} from "../coordinator/client.js";
+import { Outcome, type State, UNDO_WAIT_MS } from "../context/outcome.js";
+import type { Attempt, Hook, Scope } from "../context/scope.js";
+import { defaultCalls } from "../coordinator/client.js";
 import { poller } from "../coordinator/poller.js";
 
 const MAX_WAITING = 10_000;
-
-export interface Hook {
-  readonly on: Outcome;
-  readonly run: () => unknown;
-  /** The attempt of `retry` whose failure discards the hook. */
-  readonly attempt?: Attempt | undefined;
-}
 
 /** The hooks of transactions that are decided elsewhere, by XID. */
 const polled = new Map<string, Hook[]>();

@@ -1,6 +1,8 @@
 import { setTimeout as sleep } from "node:timers/promises";
 
+import { forbidRetry } from "../context/attempts.js";
 import { blameChecks, checksAreOn } from "../context/checks.js";
+import type { Calls } from "../context/coordinator-calls.js";
 import {
   awaitIn,
   type Context,
@@ -9,29 +11,23 @@ import {
   currentWork,
 } from "../context/current.js";
 import { messageOf, OutcomeUnknownError, RolledBackError, warn } from "../context/errors.js";
-import { Scope } from "../context/scope.js";
+import { chainOf, failedInEnclosing, isConflict } from "../context/failures.js";
+import { Outcome, UNDO_WAIT_MS } from "../context/outcome.js";
+import type { Scope } from "../context/scope.js";
 import { parseXid } from "../context/xid.js";
 import {
-  type Calls,
   checkDuration,
   checkName,
   checkOptions,
   DEFAULT_TIMEOUT_MS,
   defaultCalls,
-  Outcome,
   rolledBackError,
-  UNDO_WAIT_MS,
 } from "../coordinator/client.js";
+import { newScope } from "../coordinator/new-scope.js";
 import { scopeToJoin } from "./joining.js";
 import { Key, type KeyOptions } from "./key.js";
 import { runHooks, runHooksLater } from "./outcome-hooks.js";
-import {
-  chainOf,
-  failedInEnclosing,
-  forbidEnclosingRetries,
-  forbidRetry,
-  isConflict,
-} from "./retry.js";
+import { forbidEnclosingRetries } from "./retry.js";
 
 const FIRST_PAUSE_MS = 20;
 const LONGEST_PAUSE_MS = 1000;
@@ -85,7 +81,7 @@ export async function runTransaction<T>(
 
   for (let retried = 0; ; retried++) {
     const startedAt = performance.now();
-    const scope = new Scope(await calls.begin(name, timeoutMs), "transaction", startedAt + timeoutMs);
+    const scope = newScope(await calls.begin(name, timeoutMs), "transaction", startedAt + timeoutMs);
     scope.enclosingWork = currentWork();
     const first = await key?.claim(calls, scope.xid);
     if (first) return first.result as Awaited<T>;
@@ -172,7 +168,7 @@ async function runToEnd<T>(scope: Scope, run: (scope: Scope) => Promise<T>, key?
   if (pending === undefined) scope.checkConflict();
   if (key && (scope.rollbackReason ?? pending) === undefined) {
     // In a scope of its own, because the work's takes no more writes.
-    const storing = new Scope(scope.xid, "transaction", scope.deadline);
+    const storing = newScope(scope.xid, "transaction", scope.deadline);
     storing.calls = scope.calls;
     scope.onEnd(storing.end.bind(storing));
     await awaitIn(storing, () => key.store());
@@ -194,7 +190,7 @@ export async function withXid<T>(xid: string, work: () => T): Promise<Awaited<T>
   const checked = parseXid(xid);
   const outer = currentScope();
   if (outer?.xid === checked && !outer.isOver) return await work();
-  const scope = new Scope(checked, "withXid");
+  const scope = newScope(checked, "withXid");
   scope.enclosingWork = currentWork();
   let remaining: Scope["leftOpenFor"] = "leaked tasks";
   const run = async (): Promise<Awaited<T>> => {

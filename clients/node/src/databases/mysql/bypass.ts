@@ -4,8 +4,8 @@
 // those in functions.
 
 import { checkedRefusal } from "../../context/checks.js";
-import { hasCode } from "../../transactions/retry.js";
-import { BYPASS } from "../postgresql/bypass.js";
+import { hasCode } from "../../context/failures.js";
+import { BYPASS } from "../bypass-message.js";
 import { mysqlKindOf } from "../sql-text.js";
 
 const READ_ONLY =

@@ -1,6 +1,7 @@
+import { noteCommittedWrite } from "../../context/attempts.js";
 import { runIn } from "../../context/current.js";
+import { notePartialBatch } from "../../context/failures.js";
 import type { Scope } from "../../context/scope.js";
-import { noteCommittedWrite, notePartialBatch } from "../../transactions/retry.js";
 import { type Delivery, Session, type Statement } from "../session.js";
 import { commitsMidway, type Kind, kindOf } from "../sql-text.js";
 import { type Check, MysqlGuard } from "./bypass.js";

@@ -2,7 +2,7 @@
 
 import { randomUUID } from "node:crypto";
 
-import type { Executor } from "../local-transaction.js";
+import type { Executor } from "../executor.js";
 import { type Session, sessionBehind } from "../session.js";
 
 // The parts of Kysely that are used here, so that it is not a dependency.

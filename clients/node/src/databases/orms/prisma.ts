@@ -1,7 +1,6 @@
-import { currentContext, currentScope } from "../../context/current.js";
+import { currentContext, currentScope, tracked } from "../../context/current.js";
+import { decisionWait } from "../../context/decision-wait.js";
 import { once, wrap } from "../../context/hook.js";
-import { decisionWait } from "../../context/late-work.js";
-import { tracked } from "../../context/pending-work.js";
 import { notePool } from "../key-database.js";
 import { noteBeginning } from "../local-transaction.js";
 import { hookMariaDbPool, withMariaDbPoolSize } from "../mysql/mariadb.js";

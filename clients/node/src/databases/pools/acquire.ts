@@ -3,10 +3,17 @@
 
 import { AsyncLocalStorage } from "node:async_hooks";
 
-import { bound, currentContext, currentScope, currentWork, runIn } from "../../context/current.js";
+import {
+  bound,
+  currentContext,
+  currentScope,
+  currentWork,
+  runIn,
+  tracked,
+} from "../../context/current.js";
+import { decisionWait } from "../../context/decision-wait.js";
 import { warnOnce } from "../../context/errors.js";
-import { decisionWait } from "../../context/late-work.js";
-import { CONNECTION_WAIT, tracked } from "../../context/pending-work.js";
+import { CONNECTION_WAIT } from "../../context/pending-work.js";
 import { variable } from "../../coordinator/settings.js";
 import { type Permit, PoolGate } from "./gate.js";
 

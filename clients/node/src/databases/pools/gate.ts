@@ -1,10 +1,11 @@
 import { hostname } from "node:os";
 import { setTimeout as sleep } from "node:timers/promises";
 
+import type { Calls } from "../../context/coordinator-calls.js";
 import { runIn } from "../../context/current.js";
 import { AccedeError } from "../../context/errors.js";
 import type { Scope } from "../../context/scope.js";
-import { type Calls, DEFAULT_TIMEOUT_MS } from "../../coordinator/client.js";
+import { DEFAULT_TIMEOUT_MS } from "../../coordinator/client.js";
 import { type Checkout, PoolQueue } from "./queue.js";
 import { reportPool } from "./report.js";
 

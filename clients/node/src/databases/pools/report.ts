@@ -1,9 +1,9 @@
 // Tells the coordinator who waits at a pool gate, and learns who must go first.
 
+import type { Calls, Json } from "../../context/coordinator-calls.js";
 import { messageOf, warnOnce } from "../../context/errors.js";
 import { fromDecimal, toDecimal } from "../../context/xid.js";
-import { type Calls, defaultCalls } from "../../coordinator/client.js";
-import type { Json } from "../../coordinator/transport.js";
+import { defaultCalls } from "../../coordinator/client.js";
 
 const MAX_REPORTED = 10_000;
 /** One attempt of about a second at each address. */

@@ -3,11 +3,9 @@
 
 import { checkedRefusal, checksAreOn } from "../../context/checks.js";
 import { messageOf } from "../../context/errors.js";
+import { BYPASS } from "../bypass-message.js";
 import { isEvidentWrite, mentionsWrite, type PostgresKind } from "../sql-text.js";
 
-export const BYPASS: string =
-  "this connection goes to the database itself, so its work would not be part of the global " +
-  "transaction; connect to accede proxy instead, do the work inside local, or upgrade the proxy";
 /** Unlike `SHOW accede.state`, this does not fail without the proxy. */
 export const STATE = "SELECT current_setting('accede.state', true)";
 const SERVER =

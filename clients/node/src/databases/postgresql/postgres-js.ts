@@ -1,10 +1,10 @@
 import { readFile } from "node:fs/promises";
 
-import { currentWork, runIn } from "../../context/current.js";
+import { currentWork, runIn, tracked } from "../../context/current.js";
+import { outcomeCheck } from "../../context/decision-wait.js";
 import { messageOf } from "../../context/errors.js";
 import { once, wrap } from "../../context/hook.js";
-import { outcomeCheck } from "../../context/late-work.js";
-import { CONNECTION_WAIT, tracked } from "../../context/pending-work.js";
+import { CONNECTION_WAIT } from "../../context/pending-work.js";
 import { notePool } from "../key-database.js";
 import { noteBeginning } from "../local-transaction.js";
 import { type Gate, gateOf, throughGate } from "../pools/acquire.js";

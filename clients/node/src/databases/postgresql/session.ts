@@ -1,5 +1,5 @@
+import { noteCommittedWrite } from "../../context/attempts.js";
 import type { Scope } from "../../context/scope.js";
-import { noteCommittedWrite } from "../../transactions/retry.js";
 import { type Delivery, Session, type Statement } from "../session.js";
 import { isOneSelect, kindOf, postgresKindOf } from "../sql-text.js";
 import {
