@@ -4,7 +4,7 @@ import { bound } from "../context/current.js";
 import { messageOf, warn } from "../context/errors.js";
 import { wrap } from "../context/hook.js";
 import type { Scope } from "../context/scope.js";
-import { isEventStream, MAX_HELD_BYTES, ROLLBACK_ONLY_HEADER } from "./headers.js";
+import { isEventStream, MAX_BUFFERED_BYTES, ROLLBACK_ONLY_HEADER } from "./headers.js";
 import type { Ending, JoinedRequest, Objection } from "./joined-request.js";
 
 const FAILED_DEPENDENCY = 424;
@@ -13,18 +13,18 @@ type Method = (...args: unknown[]) => unknown;
 type Output = "writeHead" | "flushHeaders" | "write" | "end";
 
 /**
- * - `holding`: output is collected.
+ * - `buffering`: output is collected.
  * - `streaming`: output passes, except for the end, which is checked too.
  * - `passing`: everything passes.
  * - `refused`: the application's output is dropped.
  */
-type Phase = "holding" | "streaming" | "passing" | "refused";
+type Phase = "buffering" | "streaming" | "passing" | "refused";
 
 /**
  * Keeps a response back until its scope's work has ended, and replaces a false success with 424.
  * To the application, and to middleware above or below, it looks as if it had been sent.
  */
-export class HeldResponse {
+export class BufferedResponse {
   readonly #response: ServerResponse;
   readonly #request: JoinedRequest;
   readonly #scope: Scope;
@@ -33,8 +33,8 @@ export class HeldResponse {
   readonly #next: Record<Output, Method>;
   /** The headers of earlier middleware, which a refusal keeps. */
   readonly #earlierHeaders: OutgoingHttpHeaders;
-  #phase: Phase = "holding";
-  #held: [Output, unknown[]][] = [];
+  #phase: Phase = "buffering";
+  #buffer: [Output, unknown[]][] = [];
   #bytes = 0;
   /** Set once the application has committed itself to a status. */
   #head: { statusCode: number; statusMessage: string } | undefined;
@@ -70,7 +70,7 @@ export class HeldResponse {
     const onClose = (): void => {
       this.#isClosed = true;
       scope.end();
-      if (this.#phase === "holding" && !this.#isReleased) void request.abort();
+      if (this.#phase === "buffering" && !this.#isReleased) void request.abort();
     };
     response.prependOnceListener("close", onClose);
     if (response.destroyed) onClose();
@@ -88,7 +88,7 @@ export class HeldResponse {
    * should wait for the promise, if one is returned.
    */
   fail(error: unknown): Promise<unknown> | undefined {
-    const isUnfinished = this.#phase === "holding" || this.#phase === "streaming";
+    const isUnfinished = this.#phase === "buffering" || this.#phase === "streaming";
     if (isUnfinished && this.#head && endingOf(this.#head.statusCode) === "success") {
       const problem = `the application failed: ${messageOf(error)}`;
       // The caller of a stream sees it break, and may repeat the request.
@@ -115,8 +115,8 @@ export class HeldResponse {
     const response = this.#response;
     const next = (response[name] as Method).bind(response);
     wrap(response, name, (_, args) => {
-      if (this.#phase === "streaming" && name === "end") this.#phase = "holding";
-      if (this.#phase === "holding") return this.#hold(name, args);
+      if (this.#phase === "streaming" && name === "end") this.#phase = "buffering";
+      if (this.#phase === "buffering") return this.#collect(name, args);
       if (this.#phase !== "refused") return next(...args);
       if (name === "end") this.#scope.isResponding = false;
       drop(args);
@@ -135,20 +135,20 @@ export class HeldResponse {
       Object.defineProperty(response, name, {
         configurable: true,
         get: (): unknown =>
-          (this.#phase === "holding" && isSo()) || Reflect.get(prototype, name, response),
+          (this.#phase === "buffering" && isSo()) || Reflect.get(prototype, name, response),
       });
     };
     pretend("headersSent", () => this.#head !== undefined);
     pretend("writableEnded", () => this.#hasEnded);
     for (const name of ["setHeader", "appendHeader", "removeHeader"] as const) {
       wrap(response, name, (_, args, change) => {
-        if (this.#phase === "holding" && this.#head) throw headersSentError();
+        if (this.#phase === "buffering" && this.#head) throw headersSentError();
         return change(...args);
       });
     }
   }
 
-  #hold(name: Output, args: unknown[]): unknown {
+  #collect(name: Output, args: unknown[]): unknown {
     const response = this.#response;
     if (name === "writeHead") {
       if (this.#head) {
@@ -164,9 +164,9 @@ export class HeldResponse {
     this.#scope.work.seal();
     if (name === "end" && typeof args.at(-1) === "function") this.#scope.work.noteWaitForResponse();
     this.#hasEnded ||= name === "end";
-    const hasRoom = this.#bytes <= MAX_HELD_BYTES;
-    if (name === "writeHead") this.#held.push([name, [response.statusCode]]);
-    else this.#held.push([name, name === "write" && hasRoom ? acknowledged(args) : args]);
+    const hasRoom = this.#bytes <= MAX_BUFFERED_BYTES;
+    if (name === "writeHead") this.#buffer.push([name, [response.statusCode]]);
+    else this.#buffer.push([name, name === "write" && hasRoom ? acknowledged(args) : args]);
     if (this.#hasEnded || !hasRoom || isEventStream(response.getHeader("content-type")))
       void this.#check(this.#head.statusCode);
     return name === "write" ? hasRoom : response;
@@ -182,7 +182,7 @@ export class HeldResponse {
     if (isStream && this.#hasEnded)
       objection ??= await this.#request.finish(status, endingOf(status));
     this.#isChecking = false;
-    if (this.#phase === "holding") this.#conclude(objection);
+    if (this.#phase === "buffering") this.#conclude(objection);
   }
 
   #conclude(objection: Objection | undefined): void {
@@ -201,11 +201,11 @@ export class HeldResponse {
 
   #release(): void {
     this.#phase = "passing";
-    const owesDrain = !this.#isReleased && this.#bytes > MAX_HELD_BYTES;
+    const owesDrain = !this.#isReleased && this.#bytes > MAX_BUFFERED_BYTES;
     if (!this.#isReleased) this.#adjustHeaders();
     this.#isReleased = true;
     Object.assign(this.#response, this.#head);
-    const results = this.#held.splice(0).map(([name, args]) => this.#next[name](...args));
+    const results = this.#buffer.splice(0).map(([name, args]) => this.#next[name](...args));
     if (this.#hasEnded) return;
     this.#phase = "streaming";
     if (owesDrain && !results.includes(false)) this.#response.emit("drain");
@@ -225,12 +225,12 @@ export class HeldResponse {
   #refuse(objection: Objection): void {
     const response = this.#response;
     this.#phase = "passing";
-    for (const [, args] of this.#held.splice(0)) drop(args);
+    for (const [, args] of this.#buffer.splice(0)) drop(args);
     if (!this.#isReleased) this.#sendRefusal(this.#request.refusalOf(objection));
     this.#phase = "refused";
     // The status has gone out, so all that is left is to keep the body from looking complete.
     if (this.#isReleased) this.#abort();
-    if (this.#bytes > MAX_HELD_BYTES) response.emit("drain");
+    if (this.#bytes > MAX_BUFFERED_BYTES) response.emit("drain");
   }
 
   #sendRefusal(text: string): void {

@@ -32,7 +32,7 @@ export const TRANSACTION_HEADERS: readonly string[] = [
 ];
 
 /** A longer response is released before its end, as an event stream is. */
-export const MAX_HELD_BYTES: number = 1024 * 1024;
+export const MAX_BUFFERED_BYTES: number = 1024 * 1024;
 
 /** Returns a header of a response, or else `null` or `undefined`. */
 export type HeaderReader = (name: string) => unknown;

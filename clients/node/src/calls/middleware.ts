@@ -2,7 +2,7 @@ import type { IncomingMessage, ServerResponse } from "node:http";
 
 import { bound, isOrdinary } from "../context/current.js";
 import { messageOf } from "../context/errors.js";
-import { HeldResponse } from "./buffered-response.js";
+import { BufferedResponse } from "./buffered-response.js";
 import { watchExpressHandlers } from "./express.js";
 import { isSafeMethod } from "./headers.js";
 import { contextOf, type MiddlewareOptions, type RequestContext } from "./incoming.js";
@@ -10,10 +10,11 @@ import { JoinedRequest } from "./joined-request.js";
 import { nameOfRequest } from "./outgoing.js";
 
 // In the global registry, so that a second copy of this package finds it too.
-const HELD: unique symbol = Symbol.for("accede.held");
+// That copy may be an older one, so the key and the field `held` keep their names.
+const BUFFERED: unique symbol = Symbol.for("accede.held");
 
 type Response = ServerResponse & {
-  [HELD]?: { context: RequestContext; held: HeldResponse; joined: JoinedRequest };
+  [BUFFERED]?: { context: RequestContext; held: BufferedResponse; joined: JoinedRequest };
 };
 
 export type Middleware = (
@@ -38,7 +39,7 @@ export function middleware(options: MiddlewareOptions = {}): Middleware {
     let context: RequestContext;
     let starting: Promise<boolean> | undefined;
     try {
-      context = response[HELD]?.context ?? contextOf(request.headers, isSafe, options, url);
+      context = response[BUFFERED]?.context ?? contextOf(request.headers, isSafe, options, url);
     } catch (error) {
       response.writeHead(400, { "content-type": "text/plain; charset=utf-8" });
       response.end(messageOf(error));
@@ -50,9 +51,9 @@ export function middleware(options: MiddlewareOptions = {}): Middleware {
         ordinary.reads = "wait";
       });
     } else if (context) {
-      if (!response[HELD]) {
+      if (!response[BUFFERED]) {
         const joined = new JoinedRequest(context, nameOfRequest(request.method, url));
-        response[HELD] = { context, held: new HeldResponse(response, joined), joined };
+        response[BUFFERED] = { context, held: new BufferedResponse(response, joined), joined };
         if (!isSafe) starting = joined.start(joined.name);
       }
       watchExpressHandlers(request, reportError, track);
@@ -65,7 +66,7 @@ export function middleware(options: MiddlewareOptions = {}): Middleware {
     if (!starting) proceed();
     void starting?.then((mayRun) => {
       if (mayRun) proceed();
-      // The held response turns this into 424.
+      // The buffered response turns this into 424.
       else if (!response.headersSent) response.writeHead(200).end();
     });
   };
@@ -73,7 +74,7 @@ export function middleware(options: MiddlewareOptions = {}): Middleware {
 
 /** Runs a handler, and keeps the response from succeeding if it throws after responding. */
 export function watchHandler(response: Response, handler: () => unknown): unknown {
-  if (!response[HELD]) return handler();
+  if (!response[BUFFERED]) return handler();
   const fail = (error: unknown): never => {
     void reportError(response, error);
     throw error;
@@ -87,9 +88,9 @@ export function watchHandler(response: Response, handler: () => unknown): unknow
 }
 
 function track(response: Response, result: unknown): unknown {
-  return response[HELD] ? response[HELD].joined.track(result) : result;
+  return response[BUFFERED] ? response[BUFFERED].joined.track(result) : result;
 }
 
 function reportError(response: Response, error: unknown): Promise<unknown> | undefined {
-  return response[HELD]?.held.fail(error);
+  return response[BUFFERED]?.held.fail(error);
 }

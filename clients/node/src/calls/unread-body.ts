@@ -4,7 +4,7 @@
 import { setTimeout as sleep } from "node:timers/promises";
 
 import { checksAreOn } from "../context/checks.js";
-import { type HeaderReader, isEventStream, MAX_HELD_BYTES } from "./headers.js";
+import { type HeaderReader, isEventStream, MAX_BUFFERED_BYTES } from "./headers.js";
 
 /** A short body has been sent with its head, so this only allows for the network. */
 const ARRIVAL_MS = 5000;
@@ -20,8 +20,10 @@ export interface Body {
 /** For a body that was not read to its end: whether the called service may still be producing it. */
 export async function isStillStreaming(body: Body, header: HeaderReader): Promise<boolean> {
   const length = Number(header("content-length") ?? NaN);
-  if (length <= MAX_HELD_BYTES || (body.stream as { complete?: boolean }).complete) return false;
-  if (length > MAX_HELD_BYTES || body.isRead() || isEventStream(header("content-type"))) return true;
+  if (length <= MAX_BUFFERED_BYTES || (body.stream as { complete?: boolean }).complete)
+    return false;
+  if (length > MAX_BUFFERED_BYTES || body.isRead() || isEventStream(header("content-type")))
+    return true;
   // Only reading can tell. That replaces the application's stream, which a warning is not worth.
   return checksAreOn() && !(await isShort(body).catch(() => false));
 }
@@ -30,7 +32,7 @@ async function isShort(body: Body): Promise<boolean> {
   const reader = body.copy?.()?.getReader();
   if (!reader) return false;
   const late = sleep(ARRIVAL_MS, undefined, { ref: false });
-  for (let bytes = 0; bytes <= MAX_HELD_BYTES; ) {
+  for (let bytes = 0; bytes <= MAX_BUFFERED_BYTES; ) {
     const chunk = await Promise.race([reader.read(), late]);
     if (chunk?.done) return true;
     bytes += chunk?.value.length ?? Infinity;
