@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any
 
 from ._action_handlers import Call
 from ._context import log
-from ._coordinator import about, default_coordinator, request_id
+from ._coordinator import about, coordinator_of, default_coordinator, request_id
 from ._errors import ActionError
 from ._json import to_base64
 from ._member import CallError
@@ -30,7 +30,7 @@ class ActionCall:
 
     def __init__(self, action: Action[Any, Any], input_: object) -> None:
         self._action, self._work = action, RemoteWork(f"action {action.name!r}")
-        self._xid, hooks = self._work.xid, self._work.scope.hooks
+        self._xid = self._work.xid
         self._deadline = time.monotonic() + action._timeout
         self._is_abandoned = False
         """The caller's task was canceled."""
@@ -42,7 +42,7 @@ class ActionCall:
             refuse_enclosing_writes(self._work.title, self._work.scope.began)
             self._input = encoded("input", action.name, input_)
             self._endpoint = action._actions._endpoint()
-            given = hooks.coordinator if hooks else action._actions._coordinator
+            given = coordinator_of(self._work.scope) or action._actions._coordinator
             self._coordinator = given or default_coordinator()
 
     def run(self) -> Any:

@@ -9,15 +9,12 @@ from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterable, I
 from contextlib import contextmanager
 from contextvars import ContextVar
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Protocol, TypeVar, cast
 
 from ._deferred import refuse_deferred
 from ._errors import UsageError
 
 if TYPE_CHECKING:
-    from ._commit_hooks import OwnHooks
-    from ._held_lock import HeldLock
-    from ._pool_gate import PoolGate
     from ._work import Attempt, Work
 
 Function = TypeVar("Function", bound=Callable[..., Any])
@@ -27,6 +24,31 @@ log = logging.getLogger("accede")
 
 tick = itertools.count().__next__
 """A clock that only orders events."""
+
+
+class Hooks(Protocol):
+    """What a scope shows of `OwnHooks`, which belongs to a transaction that began here."""
+
+    xid: str
+    is_ending: bool
+
+    @property
+    def coordinator(self) -> object:
+        """`coordinator_of` returns this with its type."""
+
+    @property
+    def outcome(self) -> object: ...
+
+    @property
+    def count(self) -> int: ...
+
+    def add(self, hook: Any) -> None: ...
+
+
+class Gate(Protocol):
+    """A `PoolGate`, which must learn that a scope has ended."""
+
+    def end_scope(self, scope: Scope) -> None: ...
 
 
 @dataclass(eq=False)
@@ -71,11 +93,11 @@ class Scope:
     """A conflict has rolled back a local transaction, and nothing has repeated that yet."""
     work: dict[Work, None] = field(default_factory=dict)
     """What has begun here and not ended, in order."""
-    hooks: OwnHooks | None = None
+    hooks: Hooks | None = None
     """Set where the transaction began."""
-    undecided: set[OwnHooks] | None = None
+    undecided: set[Hooks] | None = None
     """The open transactions that began in this request, if its middleware watches them."""
-    pool_gates: set[PoolGate] = field(default_factory=set)
+    pool_gates: set[Gate] = field(default_factory=set)
 
     remote_work: str | None = None
     """An action, a saga or a call that it has made, which must not commit twice."""
@@ -180,7 +202,8 @@ class Scope:
 _OUTSIDE = Scope()
 _current: ContextVar[Scope] = ContextVar("accede", default=_OUTSIDE)
 inherited_scope = _current.get
-innermost_lock: ContextVar[HeldLock | None] = ContextVar("accede_lock", default=None)
+innermost_lock: ContextVar[Any] = ContextVar("accede_lock", default=None)
+"""A `HeldLock` or None. It is here so that `carry` can pass it on."""
 attempts: ContextVar[tuple[Attempt, ...]] = ContextVar("accede_attempts", default=())
 
 

@@ -9,9 +9,9 @@ import time
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 from enum import Enum
-from typing import Any
+from typing import Any, cast
 
-from ._context import log
+from ._context import Scope, log
 from ._credentials import Credentials, File
 from ._errors import BeginError, OutcomeUnknownError, RolledBackError
 from ._json import to_base64
@@ -277,6 +277,11 @@ def default_coordinator() -> Coordinator:
         return Coordinator()
     except ValueError as error:
         raise BeginError(f"ACCEDE_COORDINATOR: {error}") from None
+
+
+def coordinator_of(scope: Scope) -> Coordinator | None:
+    """The coordinator of the scope's transaction, if that began here."""
+    return cast(Coordinator, scope.hooks.coordinator) if scope.hooks else None
 
 
 def outcome(xid: str) -> Outcome:

@@ -121,7 +121,7 @@ def enclosing_lock() -> HeldLock | None:
     After a failure, a task is more likely left over from `gather`. It keeps the released lock, so
     its transactions are refused instead of running unprotected.
     """
-    lock = innermost_lock.get()
+    lock: HeldLock | None = innermost_lock.get()
     while lock and lock._has_succeeded:
         lock = lock._under
     return lock

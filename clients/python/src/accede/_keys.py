@@ -15,7 +15,7 @@ from uuid import UUID
 from . import _answers
 from ._checks import refuses
 from ._context import Function, Scope, carry, current_scope
-from ._coordinator import about
+from ._coordinator import about, coordinator_of
 from ._errors import BeginError, InProgressError, KeyReusedError, UsageError
 from ._fingerprint import fingerprint
 from ._json import NotJsonError, from_base64
@@ -153,11 +153,12 @@ class _Request:
         return result
 
     def _claim(self) -> None:
-        hooks = current_scope().hooks
-        assert hooks, "a transaction that has joined none has begun here"
-        request = {**about(hooks.xid), "key": self._id, "content": str(self._content)}
+        scope = current_scope()
+        coordinator = coordinator_of(scope)
+        assert coordinator, "a transaction that has joined none has begun here"
+        request = {**about(str(scope.xid)), "key": self._id, "content": str(self._content)}
         try:
-            claim = hooks.coordinator._call("Keys/Claim", request)
+            claim = coordinator._call("Keys/Claim", request)
         except CallError as error:
             raise BeginError(f"cannot claim the key of {self._title}: {error}") from None
         self._is_done = claim["state"] == "DONE"

@@ -15,6 +15,7 @@ from contextvars import ContextVar
 from . import _poller
 from ._checks import warn_once
 from ._context import Scope, current_scope
+from ._coordinator import coordinator_of
 from ._joined_scope import JoinedScope
 from ._waiting import in_thread, running_loop
 from ._worker_threads import uncounted_thread
@@ -89,8 +90,7 @@ def without_waiting() -> Iterator[None]:
 
 
 def _watch(scope: Scope) -> Future[str | None]:
-    coordinator = scope.hooks.coordinator if scope.hooks else None
-    decision = _poller.poller.watch(str(scope.xid), scope.deadline, coordinator)
+    decision = _poller.poller.watch(str(scope.xid), scope.deadline, coordinator_of(scope))
     decision.add_done_callback(lambda _: scope.settle(decision.result()))
     return decision
 

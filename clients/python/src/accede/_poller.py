@@ -9,14 +9,14 @@ import os
 import threading
 import time
 from collections import deque
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from concurrent.futures import Future
 from contextlib import suppress
 from dataclasses import dataclass, field
+from typing import Protocol
 
 from ._context import log
 from ._coordinator import Coordinator, Outcome, Verdict, default_coordinator
-from ._hook import Hook
 from ._member import CallError
 from ._waiting import pauses
 
@@ -31,12 +31,20 @@ _SECONDS_AT_EXIT = 2
 _MAX_RUNNERS = 8
 
 
+class WaitingHook(Protocol):
+    """What the poller needs of a `Hook`."""
+
+    def is_due(self, outcome: Outcome) -> bool: ...
+
+    def run_in_own_thread(self) -> None: ...
+
+
 @dataclass
 class _Waiting:
     xid: str
     coordinator: Coordinator | None
     give_up: float
-    hooks: list[Hook] = field(default_factory=list)
+    hooks: list[WaitingHook] = field(default_factory=list)
     outcome: Outcome = Outcome.ACTIVE
     pauses: Iterator[float] = field(default_factory=lambda: pauses(0.01, 1))
     decision: Future[str | None] | None = None
@@ -60,7 +68,11 @@ class Poller:
         self._warned = -math.inf
 
     def add(
-        self, xid: str, deadline: float | None, coordinator: Coordinator | None, hooks: list[Hook]
+        self,
+        xid: str,
+        deadline: float | None,
+        coordinator: Coordinator | None,
+        hooks: Sequence[WaitingHook],
     ) -> None:
         with self._changed:
             self._entry(xid, deadline, coordinator).hooks += hooks

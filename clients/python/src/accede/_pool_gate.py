@@ -14,7 +14,7 @@ from contextlib import contextmanager
 
 from ._checks import warn_once
 from ._context import Scope, current_scope
-from ._coordinator import default_coordinator
+from ._coordinator import coordinator_of, default_coordinator
 from ._errors import PoolTimeoutError
 from ._late_work import wait_for_decision, wait_for_decision_async, without_waiting
 from ._pool_queue import Checkout, PoolQueue
@@ -149,8 +149,7 @@ class PoolGate:
             "admitted": _oldest(admitted),
         }
         try:
-            hooks = waiting[0].scope.hooks
-            coordinator = hooks.coordinator if hooks else default_coordinator()
+            coordinator = coordinator_of(waiting[0].scope) or default_coordinator()
             advice = coordinator._call_once("Pools/Report", report, _SECONDS_PER_REPORT)
             holders = [f"{int(it):016x}" for it in advice.get("holders", ())]
             is_contended = advice["contended"]

@@ -10,7 +10,15 @@ from datetime import timedelta
 from typing import Any
 
 from ._context import carry, current_scope, tick
-from ._coordinator import Coordinator, Outcome, about, request_id, rolled_back, verdict_of
+from ._coordinator import (
+    Coordinator,
+    Outcome,
+    about,
+    coordinator_of,
+    request_id,
+    rolled_back,
+    verdict_of,
+)
 from ._errors import ActionError, OutcomeUnknownError
 from ._held_lock import begin, enclosing_coordinator
 from ._json import from_base64, to_base64
@@ -106,8 +114,8 @@ class _Saga:
         self._timeout = seconds("the saga's timeout", timeout, 0.001)
         scope = current_scope()
         self._work = RemoteWork(f"saga {name!r}") if scope.live_xid else None
-        own = scope.hooks.coordinator if self._work and scope.hooks else coordinator
-        self._coordinator = own or enclosing_coordinator()
+        own = coordinator_of(scope) if self._work else None
+        self._coordinator = own or coordinator or enclosing_coordinator()
 
     def run(self) -> dict[str, Any]:
         with self._guarded():

@@ -26,6 +26,7 @@ from ._messages import (
     outbox_row,
 )
 from ._sql import MYSQL
+from ._sqlalchemy_sql import autocommits
 from ._verifier import Headers, Message, Verifier
 
 if TYPE_CHECKING:
@@ -131,16 +132,6 @@ def _connection(local: _Local) -> Connection:
             learn_decision()
     check_joins(driver)
     return connection
-
-
-def autocommits(connection: Connection) -> bool:
-    driver: Any = connection.connection.driver_connection
-    if hasattr(driver, "get_autocommit"):
-        return bool(driver.get_autocommit())
-    is_set = getattr(connection.connection.dbapi_connection, "autocommit", None) is True
-    if connection.dialect.name == "sqlite":
-        return (is_set or driver.isolation_level is None) and not driver.in_transaction
-    return is_set
 
 
 @dataclass

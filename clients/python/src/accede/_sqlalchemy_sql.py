@@ -11,7 +11,6 @@ from sqlalchemy import Connection, Engine, text
 from sqlalchemy.orm import Session, scoped_session
 
 from ._sql import Sql, Statement
-from ._sqlalchemy_messages import autocommits
 from ._sqlalchemy_sessions import is_hooked
 
 
@@ -45,6 +44,16 @@ async def begin_async(database: Any) -> AsyncIterator[Sql]:
     async with database.begin() as local:
         sql = await local.run_sync(_sql)
         yield replace(sql, send=lambda statement: local.run_sync(lambda _: sql.send(statement)))
+
+
+def autocommits(connection: Connection) -> bool:
+    driver: Any = connection.connection.driver_connection
+    if hasattr(driver, "get_autocommit"):
+        return bool(driver.get_autocommit())
+    is_set = getattr(connection.connection.dbapi_connection, "autocommit", None) is True
+    if connection.dialect.name == "sqlite":
+        return (is_set or driver.isolation_level is None) and not driver.in_transaction
+    return is_set
 
 
 def _sql(local: Connection) -> Sql:

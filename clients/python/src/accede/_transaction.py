@@ -13,7 +13,7 @@ from typing import Any
 
 from ._blocks import decorate
 from ._commit_hooks import OwnHooks
-from ._context import Function, Scope, carry, current_scope, entered
+from ._context import Function, Hooks, Scope, carry, current_scope, entered
 from ._coordinator import Coordinator, Outcome, Verdict, rolled_back
 from ._errors import UsageError, describe
 from ._held_lock import begin, enclosing_coordinator
@@ -99,7 +99,7 @@ class Transaction:
         self._verdict: Verdict | None = None
         self._inner = InnerTransaction(name)
         self._exits = ExitStack()
-        self._undecided: set[OwnHooks] = set()
+        self._undecided: set[Hooks] = set()
 
     def __call__(self, function: Function) -> Function:
         return keyed(function, self._key, self._around) if self._key else self._around(function)

@@ -7,8 +7,7 @@ from collections.abc import Awaitable, Callable, Mapping
 from typing import Any
 
 from ._checks import or_level
-from ._commit_hooks import OwnHooks
-from ._context import Scope, current_scope, entered
+from ._context import Hooks, Scope, current_scope, entered
 from ._coordinator import Outcome
 from ._errors import InvalidXidError
 from ._headers import REFUSAL_TYPE, WRITTEN, read_headers
@@ -85,11 +84,11 @@ class _OrdinaryExchange:
     def __init__(self, scope: Scope, send: _Send) -> None:
         self._response, self._send = HeldResponse(scope), send
         self._held: deque[Any] = deque()
-        self._undecided: set[OwnHooks] = set()
+        self._undecided: set[Hooks] = set()
         scope.undecided = self._undecided
-        self._awaited: list[OwnHooks] = []
+        self._awaited: list[Hooks] = []
         """What was undecided when a successful response was produced."""
-        self._enclosing: OwnHooks | None = None
+        self._enclosing: Hooks | None = None
 
     async def run(self, app: Callable[[_Send], Awaitable[None]]) -> None:
         try:
@@ -212,7 +211,7 @@ def _encoded(headers: list[tuple[str, str]]) -> list[tuple[bytes, bytes]]:
     return [(name.encode(), value.encode()) for name, value in headers]
 
 
-def _has_failed(transaction: OwnHooks) -> bool:
+def _has_failed(transaction: Hooks) -> bool:
     return transaction.is_ending and transaction.outcome is not Outcome.COMMITTED
 
 
