@@ -40,7 +40,7 @@ class Recorder:
 
     def _recording(self, handler, function):
         def record(call, value, result):
-            assert accede._context.current_scope().is_local
+            assert accede._context.scope.current_scope().is_local
             self.events.append((handler, value, call))
             return result
 

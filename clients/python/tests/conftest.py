@@ -30,7 +30,7 @@ def receiver():
 @pytest.fixture
 def impatient(monkeypatch):
     """Shortens the retries of the named call, for tests in which it never succeeds."""
-    return lambda method: monkeypatch.setitem(accede._coordinator._PATIENCE, method, 0.3)
+    return lambda method: monkeypatch.setitem(accede._coordinator.client._PATIENCE, method, 0.3)
 
 
 @pytest.fixture

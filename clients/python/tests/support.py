@@ -24,7 +24,7 @@ from werkzeug.serving import make_server
 import accede.asyncpg
 import accede.psycopg
 import accede.wsgi
-from accede import _poller
+from accede._coordinator import poller
 
 COORDINATOR = os.environ["ACCEDE_COORDINATOR"]
 PROXY_URL = os.environ["ACCEDE_TEST_PROXY_URL"]
@@ -186,7 +186,7 @@ def after_request(xid):
 
 def await_late_work(xid):
     """Returns once a task waits for this transaction's decision."""
-    wait_for(lambda: getattr(_poller.poller._waiting.get(xid), "decision", None))
+    wait_for(lambda: getattr(poller.poller._waiting.get(xid), "decision", None))
 
 
 def run_late(work, commits):

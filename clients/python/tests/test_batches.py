@@ -23,7 +23,7 @@ SIGNALED = 1644
 @pytest.fixture(autouse=True)
 def a_signal_is_a_conflict(monkeypatch):
     """After a 1213, the proxy would first repeat the statement itself, for all of --lock-wait."""
-    monkeypatch.setattr("accede._sql_errors._MYSQL_CONFLICTS", (SIGNALED,))
+    monkeypatch.setattr("accede._databases.errors._MYSQL_CONFLICTS", (SIGNALED,))
 
 
 @pytest.fixture(scope="module", autouse=True)

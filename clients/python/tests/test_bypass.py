@@ -268,7 +268,7 @@ def test_the_checks_refuse_a_read_unless_the_server_is_read_only(driver, url, se
 
 
 def test_a_standby_gets_no_setting_and_no_write_in_case_it_was_just_promoted(monkeypatch):
-    monkeypatch.setattr("accede._connection.Link.is_standby", True)
+    monkeypatch.setattr("accede._databases.connection.Link.is_standby", True)
     with connect(HELD_DIRECT_URL) as connection, accede.use_xid(XID):
         assert connection.execute("SELECT current_setting('accede.xid', true)").fetchone() != (XID,)
         with refused(psycopg.errors.FeatureNotSupported):

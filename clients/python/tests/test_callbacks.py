@@ -124,8 +124,8 @@ def test_strict_middleware_passes_a_callbacks_headers_only_to_an_actions_path(se
 
 
 def test_memory_of_requests_is_bounded(monkeypatch):
-    monkeypatch.setattr(accede._callback, "_seen", type(accede._callback._seen)())
-    monkeypatch.setattr(accede._callback, "_MAX_REMEMBERED", 2)
+    monkeypatch.setattr(accede._actions.callback, "_seen", type(accede._actions.callback._seen)())
+    monkeypatch.setattr(accede._actions.callback, "_MAX_REMEMBERED", 2)
     name, send = Recorder().action.name, over_wsgi(actions.wsgi())
     first, second, third = (callback(name) for _ in range(3))
     statuses = [send(*it).status_code for it in (first, second, third, second, first)]

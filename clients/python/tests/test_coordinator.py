@@ -53,7 +53,7 @@ def test_without_a_coordinator_the_work_does_not_run(unserved, impatient):
 
 
 def test_the_last_attempts_timeout_does_not_hide_the_cause(monkeypatch):
-    monkeypatch.setitem(accede._coordinator._PATIENCE, "Begin", 2.0)
+    monkeypatch.setitem(accede._coordinator.client._PATIENCE, "Begin", 2.0)
     responses = [(503, {}, {"message": "the disk is full"})]
     over = threading.Event()
 
@@ -130,7 +130,7 @@ def test_a_token_file_is_read_again(tmp_path):
 
 
 def test_an_unknown_certificate_authority_is_refused(monkeypatch):
-    monkeypatch.setitem(accede._coordinator._PATIENCE, "Begin", 2)
+    monkeypatch.setitem(accede._coordinator.client._PATIENCE, "Begin", 2)
     with pytest.raises(accede.CannotBeginError, match="certificate verify failed"):
         commit(accede.Coordinator(SECURE, token=TOKEN))
 

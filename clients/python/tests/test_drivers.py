@@ -27,8 +27,8 @@ from support import (
 
 import accede.asyncpg
 import accede.psycopg
-from accede._context import current_scope
-from accede._drivers import hook
+from accede._context.scope import current_scope
+from accede._databases.drivers import hook
 
 POOL = {"min_size": 2, "kwargs": {"options": REQUIRED}, "open": False}
 ADD = "INSERT INTO customer (email) VALUES ($1) RETURNING id"

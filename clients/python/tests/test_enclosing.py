@@ -77,7 +77,7 @@ def test_call_runs_if_the_enclosing_atomic_has_only_read(alias, call):
 
 def test_action_after_a_write_inside_its_transaction_runs_without_a_query(alias, monkeypatch):
     recorder, email = Recorder(confirms=False), unique()
-    monkeypatch.setattr("accede._connection._QUESTION", "not SQL")
+    monkeypatch.setattr("accede._databases.connection._QUESTION", "not SQL")
     with accede.transaction("test") as xid, atomic(alias):
         create(f"{email}order", alias)
         recorder.action()

@@ -11,7 +11,7 @@ from grpc import StatusCode, aio
 from support import XID, connect, emails, insert, rolled_back, run_late, unique, wait_for
 
 import accede.grpc
-from accede._context import current_scope
+from accede._context.scope import current_scope
 
 KINDS = ["unary_unary", "unary_stream", "stream_unary", "stream_stream"]
 OPTIONS = [("grpc.enable_http_proxy", 0)]
@@ -150,7 +150,7 @@ def test_a_call_joins_and_its_failure_prevents_the_commit(call, kind, all_checks
 
 
 def test_the_checks_refuse_a_success_that_does_not_confirm_the_xid(call, all_checks, monkeypatch):
-    monkeypatch.setattr("accede._headers.JOINED", "renamed")
+    monkeypatch.setattr("accede._calls.headers.JOINED", "renamed")
     for kind, failing in [("unary_unary", pytest.raises), ("stream_stream", suppress)]:
         with (
             pytest.raises(accede.RolledBackError, match="without confirming"),
@@ -220,7 +220,7 @@ def test_a_caller_may_leave_a_stream_that_has_written(monkeypatch):
 
     scopes, rollbacks = [], []
     # A rollback's own thread would race with the commit.
-    monkeypatch.setattr("accede._response.in_thread", rollbacks.append)
+    monkeypatch.setattr("accede._calls.response.in_thread", rollbacks.append)
     interceptors = [accede.grpc.ServerInterceptor()]
     server = grpc.server(ThreadPoolExecutor(1), handlers(lambda kind: stream), interceptors)
     port = server.add_insecure_port("127.0.0.1:0")

@@ -9,13 +9,14 @@ import pytest
 from support import XID, relay, wait_for
 
 import accede
-from accede import _commit_hooks, _poller
+from accede._coordinator import poller
+from accede._transactions import commit_hooks
 
 
 @pytest.fixture(autouse=True)
 def nothing_is_left_waiting():
     yield
-    wait_for(lambda: _poller.poller.count == 0)
+    wait_for(lambda: poller.poller.count == 0)
 
 
 def test_a_hook_runs_on_the_loop_where_it_was_registered_or_on_none():
@@ -72,7 +73,7 @@ def test_commit_hooks_wait_until_the_rows_are_visible(is_called, monkeypatch):
         return status, headers, response
 
     with relay(interfere) as coordinator:
-        monkeypatch.setattr(_poller, "default_coordinator", lambda: coordinator)
+        monkeypatch.setattr(poller, "default_coordinator", lambda: coordinator)
         if is_called:
             with accede.use_xid(xid := coordinator.begin("elsewhere")):
                 accede.after_commit(lambda: ran.append(len(hiding)))
@@ -134,11 +135,11 @@ def test_the_hooks_of_an_unknown_transaction_are_dropped(caplog):
 
 
 def test_hooks_are_dropped_if_the_coordinator_stays_away(monkeypatch, caplog):
-    monkeypatch.setattr(_poller, "_SECONDS_WITHOUT_DEADLINE", 0.2)
-    monkeypatch.setattr(_poller, "_SECONDS_PER_CALL", 0.05)
-    monkeypatch.setattr(_poller, "poller", _poller.Poller())
+    monkeypatch.setattr(poller, "_SECONDS_WITHOUT_DEADLINE", 0.2)
+    monkeypatch.setattr(poller, "_SECONDS_PER_CALL", 0.05)
+    monkeypatch.setattr(poller, "poller", poller.Poller())
     with relay(lambda method, forward: None) as coordinator:
-        monkeypatch.setattr(_poller, "default_coordinator", lambda: coordinator)
+        monkeypatch.setattr(poller, "default_coordinator", lambda: coordinator)
         with accede.use_xid(XID):
             accede.after_rollback(pytest.fail)
         wait_for(lambda: "dropped" in caplog.text)
@@ -146,7 +147,7 @@ def test_hooks_are_dropped_if_the_coordinator_stays_away(monkeypatch, caplog):
 
 
 def test_waiting_hooks_are_bounded(monkeypatch):
-    monkeypatch.setattr(_commit_hooks, "_MAX_WAITING", 2)
+    monkeypatch.setattr(commit_hooks, "_MAX_WAITING", 2)
     xid = accede.Coordinator().begin("elsewhere")
     with pytest.raises(accede.RolledBackError, match="2 hooks"), accede.use_xid(xid):  # noqa: PT012
         accede.after_commit(pytest.fail)

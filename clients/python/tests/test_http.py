@@ -38,7 +38,7 @@ import accede.asgi
 import accede.httpx
 import accede.requests
 import accede.wsgi
-from accede._context import current_scope
+from accede._context.scope import current_scope
 
 HEADER, DEADLINE = "x-accede-xid", "x-accede-deadline-ms"
 

@@ -80,8 +80,8 @@ def engine(request):
 
 @pytest.fixture
 def nothing_hooked(monkeypatch):
-    monkeypatch.setattr(accede._databases, "_noted", [])
-    monkeypatch.setattr(accede._databases, "_has_hooked", False)
+    monkeypatch.setattr(accede._databases.registry, "_noted", [])
+    monkeypatch.setattr(accede._databases.registry, "_has_hooked", False)
 
 
 def counted(work=lambda *args: RESULT, **options):

@@ -38,9 +38,10 @@ import accede.asgi
 import accede.django
 import accede.psycopg
 import accede.sqlalchemy
-from accede import _checks, _joined_scope, _late_work, _poller
-from accede._context import Scope, current_scope, entered
-from accede._pool_gate import PoolGate
+from accede._context import checks
+from accede._context.scope import Scope, current_scope, entered
+from accede._coordinator import joined_scope, late_work, poller
+from accede._databases.pools.gate import PoolGate
 
 COORDINATOR = accede.Coordinator()
 
@@ -237,8 +238,8 @@ def test_a_synchronous_statement_on_an_event_loop_does_not_wait():
 
 
 def test_a_long_wait_warns_and_can_be_canceled_alone(monkeypatch, caplog):
-    monkeypatch.setattr(_late_work, "_SECONDS_BEFORE_WARNING", 0)
-    monkeypatch.setattr(_checks, "_warned", {})
+    monkeypatch.setattr(late_work, "_SECONDS_BEFORE_WARNING", 0)
+    monkeypatch.setattr(checks, "_warned", {})
     xid, work = COORDINATOR.begin("caller"), accede.transaction("late")(asyncio.sleep)
 
     async def main():
@@ -253,16 +254,16 @@ def test_a_long_wait_warns_and_can_be_canceled_alone(monkeypatch, caplog):
 
 
 def test_a_silent_coordinator_is_waited_for_once(monkeypatch, caplog):
-    monkeypatch.setattr(_poller, "_SECONDS_OF_SILENCE", 0.2)
-    monkeypatch.setattr(_poller, "_SECONDS_PER_CALL", 0.05)
-    monkeypatch.setattr(_poller, "poller", _poller.Poller())
+    monkeypatch.setattr(poller, "_SECONDS_OF_SILENCE", 0.2)
+    monkeypatch.setattr(poller, "_SECONDS_PER_CALL", 0.05)
+    monkeypatch.setattr(poller, "poller", poller.Poller())
     late = after_request(XID)
     with relay(lambda method, forward: None) as coordinator:
-        monkeypatch.setattr(_poller, "default_coordinator", lambda: coordinator)
+        monkeypatch.setattr(poller, "default_coordinator", lambda: coordinator)
         for _ in range(2):
             with pytest.raises(psycopg.NotSupportedError):
                 late.run(save, unique())
-            monkeypatch.setattr(_poller.poller, "watch", pytest.fail)
+            monkeypatch.setattr(poller.poller, "watch", pytest.fail)
     assert caplog.text.count("because its outcome is unknown: cannot reach") == 1
 
 
@@ -335,10 +336,10 @@ def test_a_task_of_use_xid_leaves_a_decided_transaction(decision):
 
 
 def test_a_task_of_use_xid_stops_asking_a_silent_coordinator(monkeypatch):
-    monkeypatch.setattr(_joined_scope, "_SECONDS_PER_QUESTION", 0.05)
+    monkeypatch.setattr(joined_scope, "_SECONDS_PER_QUESTION", 0.05)
     late = after_block(XID)
     with relay(lambda method, forward: None) as coordinator:
-        monkeypatch.setattr(_joined_scope, "default_coordinator", lambda: coordinator)
+        monkeypatch.setattr(joined_scope, "default_coordinator", lambda: coordinator)
         for _ in range(2):
             assert late.run(accede.transaction("late")(accede.current_xid)) == XID
             monkeypatch.setattr(coordinator, "_poll", pytest.fail)

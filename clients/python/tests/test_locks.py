@@ -22,7 +22,7 @@ def test_wait_that_is_longer_than_the_coordinator_allows_rejoins_the_queue(monke
     name, calls = unique(), []
     with accede.lock(name, wait=3600):
         pass
-    monkeypatch.setattr(accede._held_lock, "_MAX_WAIT_SECONDS", 0.05)
+    monkeypatch.setattr(accede._transactions.held_lock, "_MAX_WAIT_SECONDS", 0.05)
     with relay(lambda method, forward: calls.append(method) or forward()) as coordinator:
         with ThreadPoolExecutor(1) as threads, accede.lock(name):
             waiter = threads.submit(accede.lock(name, wait=60, coordinator=coordinator)(lambda: 1))

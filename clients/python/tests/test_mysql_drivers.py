@@ -24,7 +24,7 @@ from support import (
 )
 
 import accede.mysql
-from accede._sql_text import effects_of
+from accede._databases.sql_text import effects_of
 
 ADD = "INSERT INTO customer (email) VALUES (%s)"
 READ = "SELECT email FROM customer WHERE id = 20"

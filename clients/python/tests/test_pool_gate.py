@@ -25,7 +25,8 @@ from support import (
 import accede.asgi
 import accede.asyncpg
 import accede.psycopg
-from accede import _checks, _pool_queue
+from accede._context import checks
+from accede._databases.pools import queue as pool_queue
 
 ORDERS = 6
 
@@ -33,7 +34,7 @@ ORDERS = 6
 @pytest.fixture(autouse=True)
 def no_last_resort(monkeypatch):
     """Otherwise a stalled gate would let a waiter pass, and hide a leak."""
-    monkeypatch.setattr(_pool_queue, "_STALL_SECONDS", 3600)
+    monkeypatch.setattr(pool_queue, "_STALL_SECONDS", 3600)
 
 
 @pytest.fixture
@@ -126,7 +127,7 @@ def test_orders_that_share_no_row_use_the_whole_pool():
 
 
 def test_the_gate_can_be_turned_off(engine, monkeypatch, caplog):
-    monkeypatch.setattr(_checks, "_warned", {})
+    monkeypatch.setattr(checks, "_warned", {})
     for value, admitted in [("off", set()), ("on", {XID}), ("no", {XID}), ("no", {XID})]:
         monkeypatch.setenv("ACCEDE_POOL_GATE", value)
         with accede.use_xid(XID), engine.connect():
@@ -135,8 +136,8 @@ def test_the_gate_can_be_turned_off(engine, monkeypatch, caplog):
 
 
 def test_a_stalled_gate_opens_without_the_coordinator(engine, monkeypatch, caplog):
-    monkeypatch.setattr(_pool_queue, "_STALL_SECONDS", 0.1)
-    monkeypatch.setattr(_checks, "_warned", {})
+    monkeypatch.setattr(pool_queue, "_STALL_SECONDS", 0.1)
+    monkeypatch.setattr(checks, "_warned", {})
     with (
         relay(lambda method, forward: (404, {}, "") if method == "Report" else forward()) as older,
         accede.use_xid(XID),

@@ -5,8 +5,8 @@ from pathlib import Path
 
 import pytest
 
-from accede._context import Scope
-from accede._pool_queue import Checkout, PoolQueue
+from accede._context.scope import Scope
+from accede._databases.pools.queue import Checkout, PoolQueue
 
 EVENTS = (Path(__file__).parents[2] / "testing/gate-events.txt").read_text()
 CASES = re.findall(r"^pool (\d+): (.*)\n((?:.+\n)+)", EVENTS, re.MULTILINE)

@@ -24,8 +24,8 @@ import accede.grpc
 import accede.httpx
 import accede.requests
 import accede.wsgi
-from accede import _permits
-from accede._context import current_scope
+from accede._calls import permits
+from accede._context.scope import current_scope
 
 CALL, JOINED, MARK = "x-accede-call", "x-accede-joined", "x-accede-rollback-only"
 OPTIONS = [("grpc.enable_http_proxy", 0)]
@@ -155,7 +155,7 @@ def test_a_request_that_may_still_write_is_not_released(monkeypatch):
         raise asyncio.CancelledError
 
     releases = []
-    monkeypatch.setattr(_permits, "_releases", releases.append)
+    monkeypatch.setattr(permits, "_releases", releases.append)
     with connect() as connection:
         for step in (leave_open, cancel, lambda: "no response"):
             script[:], xid = [step], accede.Coordinator().begin("caller")

@@ -34,7 +34,7 @@ from support import (
 import accede.asgi
 import accede.sqlalchemy
 import accede.wsgi
-from accede._context import current_scope
+from accede._context.scope import current_scope
 
 MIB = 1 << 20
 MARK = "x-accede-rollback-only"

@@ -45,7 +45,7 @@ import accede.psycopg
 import accede.requests
 import accede.sqlalchemy
 import accede.wsgi
-from accede._context import current_scope
+from accede._context.scope import current_scope
 from accede.testing import Environment
 
 MANIFEST = tomllib.loads((Path(__file__).parents[1] / "pyproject.toml").read_text())
@@ -205,10 +205,10 @@ def test_retry_survives_a_deadlock_on_mysql(level):
 
 
 def test_a_key_without_a_database_is_refused_before_the_begin(level, monkeypatch):
-    monkeypatch.setattr("accede._answers.has_hooked", lambda: False)
+    monkeypatch.setattr("accede._transactions.answers.has_hooked", lambda: False)
     keyed = partial(accede.transaction, "test", key=unique(), request=1)
     assert keyed(database=False)(lambda: 1)() == 1
-    monkeypatch.setattr("accede._transaction.begin", None)
+    monkeypatch.setattr("accede._transactions.transaction.begin", None)
     with pytest.raises(accede.UsageError, match=r"hook one.*database=False"):
         keyed()(lambda: 1)()
 

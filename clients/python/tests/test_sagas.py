@@ -47,7 +47,7 @@ def test_bad_plan_is_refused_and_runs_nothing():
 
 
 def test_silence_is_an_unknown_outcome(monkeypatch):
-    monkeypatch.setattr(accede._saga, "_GRACE_SECONDS", 0)
+    monkeypatch.setattr(accede._actions.saga, "_GRACE_SECONDS", 0)
     with (
         relay(lambda method, forward: None if method == "StartSaga" else forward()) as silent,
         pytest.raises(accede.OutcomeUnknownError),

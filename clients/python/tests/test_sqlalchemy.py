@@ -32,7 +32,7 @@ from support import (
 )
 
 import accede.sqlalchemy
-from accede._context import current_scope
+from accede._context.scope import current_scope
 
 
 def create(session, email):

@@ -147,7 +147,7 @@ def test_the_wait_for_the_undo_is_bounded(status, undo_wait, warning, caplog):
 def test_every_rollback_code_has_a_text():
     proto = (Path(__file__).parents[3] / "proto/proto/accede/v1/common.proto").read_text()
     codes = proto.partition("message RollBackReason")[2].partition("}")[0]
-    assert set(re.findall(r"(\w+) = \d", codes)) == set(accede._coordinator._CAUSES)
+    assert set(re.findall(r"(\w+) = \d", codes)) == set(accede._coordinator.client._CAUSES)
 
 
 def test_released_names_keep_their_values():
@@ -264,7 +264,7 @@ def test_misuse_is_named():
 
 def test_a_key_without_a_request_warns_once_or_is_refused(monkeypatch, caplog):
     keyed = accede.transaction("test", key=lambda *_: unique(), database=False)
-    monkeypatch.setattr("accede._checks._warned", {})
+    monkeypatch.setattr("accede._context.checks._warned", {})
     monkeypatch.setenv("ACCEDE_CHECKS", "1")
     assert [keyed(lambda: 1)() for _ in range(2)] == [1, 1]
     assert caplog.text.count("ACCEDE_CHECKS=all") == 1

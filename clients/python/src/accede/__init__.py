@@ -5,13 +5,14 @@ The integrations are submodules: `django`, `sqlalchemy`, `psycopg` and `asyncpg`
 `testing` and `django.testing` run a service's tests.
 """
 
-from ._action import Action
-from ._action_handlers import Call
-from ._actions import Actions
-from ._blocks import local, use_xid
-from ._commit_hooks import after_commit, after_rollback
-from ._context import carry, current_xid, roll_back_only, safe_to_repeat
-from ._coordinator import Coordinator, Outcome, outcome
+from ._actions.action import Action
+from ._actions.handlers import Call
+from ._actions.registry import Actions
+from ._actions.saga import Step, run_saga, run_saga_async
+from ._actions.verifier import Message, Verifier
+from ._calls.headers import outgoing_headers
+from ._context.scope import carry, current_xid, roll_back_only, safe_to_repeat
+from ._coordinator.client import Coordinator, Outcome, outcome
 from ._errors import (
     AccedeError,
     ActionError,
@@ -31,13 +32,13 @@ from ._errors import (
     UsageError,
     VerificationError,
 )
-from ._headers import outgoing_headers
-from ._held_lock import HeldLock
-from ._lock import lock
-from ._retry import retry
-from ._saga import Step, run_saga, run_saga_async
-from ._transaction import Transaction, transaction
-from ._verifier import Message, Verifier
+from ._pickles import register_former_modules as _register_former_modules
+from ._transactions.blocks import local, use_xid
+from ._transactions.commit_hooks import after_commit, after_rollback
+from ._transactions.held_lock import HeldLock
+from ._transactions.lock import lock
+from ._transactions.retry import retry
+from ._transactions.transaction import Transaction, transaction
 
 __all__ = [
     "AccedeError",
@@ -83,3 +84,5 @@ __all__ = [
     "transaction",
     "use_xid",
 ]
+
+_register_former_modules()

@@ -1,4 +1,7 @@
-"""The package's errors. Their arguments stay in `args`, so that task queues can pickle them."""
+"""The package's errors. Their arguments stay in `args`, so that task queues can pickle them.
+
+A pickle names this module, and must load in other releases too. So it stays outside `_context`.
+"""
 
 from contextlib import suppress
 

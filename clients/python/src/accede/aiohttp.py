@@ -8,12 +8,12 @@ from typing import Any
 
 from aiohttp import ClientPayloadError, ClientResponseError, ClientSession, TraceConfig
 
-from ._calls import HttpCall, expect_response, heed_marks, note_lenient_request
-from ._context import Scope, current_scope
+from ._calls.headers import CALL, new_call_id, write_headers
+from ._calls.outgoing import HttpCall, expect_response, heed_marks, note_lenient_request
+from ._context.scope import Scope, current_scope
+from ._context.work import Work
+from ._coordinator.late_work import wait_for_decision_async
 from ._errors import UsageError
-from ._headers import CALL, new_call_id, write_headers
-from ._late_work import wait_for_decision_async
-from ._work import Work
 
 __all__ = ["install"]
 

@@ -6,14 +6,14 @@ from collections import deque
 from collections.abc import Awaitable, Callable, Mapping
 from typing import Any
 
-from ._checks import or_level
-from ._context import Hooks, Scope, current_scope, entered
-from ._coordinator import Outcome
+from ._calls.headers import REFUSAL_TYPE, WRITTEN, read_headers
+from ._calls.permits import ask_permit_async, is_served_further_out
+from ._calls.response import HeldResponse, ResponseAbortedError, refusal_headers
+from ._context.checks import or_level
+from ._context.scope import Hooks, Scope, current_scope, entered
+from ._context.worker_threads import note_thread_limiter
+from ._coordinator.client import Outcome
 from ._errors import InvalidXidError
-from ._headers import REFUSAL_TYPE, WRITTEN, read_headers
-from ._permits import ask_permit_async, is_served_further_out
-from ._response import HeldResponse, ResponseAbortedError, refusal_headers
-from ._worker_threads import note_thread_limiter
 
 __all__ = ["XidMiddleware"]
 

@@ -10,12 +10,12 @@ from typing import Any, TypeVar
 
 from asyncpg import Connection, FeatureNotSupportedError, InterfaceError, Pool, Record
 
-from ._bypass import Guard, guard_for
-from ._connection import ENDING, Found, Link, State, links
-from ._context import current_scope
-from ._databases import note_connection, note_database
-from ._late_work import learn_decision_async, must_wait
-from ._pool_gate import PoolGate
+from ._context.scope import current_scope
+from ._coordinator.late_work import learn_decision_async, must_wait
+from ._databases.bypass import Guard, guard_for
+from ._databases.connection import ENDING, Found, Link, State, links
+from ._databases.pools.gate import PoolGate
+from ._databases.registry import note_connection, note_database
 
 __all__ = ["install"]
 

@@ -15,12 +15,12 @@ from httpx import (
     SyncByteStream,
 )
 
-from ._calls import HttpCall, heed_marks, running_call, running_call_id, sending
-from ._checks import has_level, or_level
-from ._context import current_xid
+from ._calls.headers import new_call_id, remove_headers, write_headers
+from ._calls.outgoing import HttpCall, heed_marks, running_call, running_call_id, sending
+from ._context.checks import has_level, or_level
+from ._context.scope import current_xid
+from ._coordinator.late_work import wait_for_decision, wait_for_decision_async
 from ._errors import UsageError
-from ._headers import new_call_id, remove_headers, write_headers
-from ._late_work import wait_for_decision, wait_for_decision_async
 
 __all__ = ["install"]
 

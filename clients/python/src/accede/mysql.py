@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import TypeVar
 
-from ._databases import note_connection
-from ._mysql_drivers import hook
-from ._sql_errors import mysql_package
+from ._databases.errors import mysql_package
+from ._databases.mysql.drivers import hook
+from ._databases.registry import note_connection
 
 __all__ = ["install"]
 

@@ -12,11 +12,11 @@ from typing import Any, TypeVar
 from psycopg import AsyncConnection, AsyncCursor, Connection, Cursor, Error, errors
 from psycopg.sql import Composed
 
-from ._bypass import Guard, guard_for
-from ._connection import LIBPQ_STATES, Link, State, links
-from ._databases import note_connection, note_database
-from ._psycopg_late_work import delay_late_statements
-from ._psycopg_pool import add_gate
+from ._databases.bypass import Guard, guard_for
+from ._databases.connection import LIBPQ_STATES, Link, State, links
+from ._databases.pools.psycopg import add_gate
+from ._databases.postgres.psycopg_late_work import delay_late_statements
+from ._databases.registry import note_connection, note_database
 
 __all__ = ["install"]
 

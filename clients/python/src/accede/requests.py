@@ -8,11 +8,11 @@ from typing import Any, TypeVar
 from requests import PreparedRequest, Response, Session
 from urllib3.exceptions import ConnectTimeoutError
 
-from ._calls import HttpCall, heed_marks, running_call, running_call_id, sending
-from ._checks import or_level
+from ._calls.headers import CALL, new_call_id, write_headers
+from ._calls.outgoing import HttpCall, heed_marks, running_call, running_call_id, sending
+from ._context.checks import or_level
+from ._coordinator.late_work import wait_for_decision
 from ._errors import UsageError
-from ._headers import CALL, new_call_id, write_headers
-from ._late_work import wait_for_decision
 
 __all__ = ["install"]
 

@@ -9,13 +9,7 @@ from sqlalchemy import Connection, Engine, event
 from sqlalchemy.engine import ExceptionContext
 from sqlalchemy.pool import ConnectionPoolEntry
 
-from ._batches import batch, note_partial_batch
-from ._connection import State, link_of
-from ._databases import note_database
-from ._dbapi import DbApiLink, ending, hook_all_cursors
-from ._drivers import hook
-from ._sql import MYSQL
-from ._sqlalchemy_messages import (
+from ._actions.sqlalchemy_messages import (
     publish,
     publish_async,
     receive,
@@ -23,8 +17,14 @@ from ._sqlalchemy_messages import (
     record,
     record_async,
 )
-from ._sqlalchemy_pool import add_gate
-from ._sqlalchemy_sessions import watch_sessions
+from ._databases.batches import batch, note_partial_batch
+from ._databases.connection import State, link_of
+from ._databases.drivers import hook
+from ._databases.pools.sqlalchemy import add_gate
+from ._databases.postgres.dbapi import DbApiLink, ending, hook_all_cursors
+from ._databases.registry import note_database
+from ._databases.sql import MYSQL
+from ._databases.sqlalchemy.sessions import watch_sessions
 
 if TYPE_CHECKING:
     from sqlalchemy.ext.asyncio import AsyncEngine

@@ -6,13 +6,13 @@ from collections.abc import Callable, Iterable, Iterator
 from contextlib import ExitStack, suppress
 from typing import Any
 
-from ._body import HeldBody
-from ._checks import or_level
-from ._context import Resumable, Scope, log
+from ._calls.body import HeldBody
+from ._calls.headers import REFUSAL_TYPE, WRITTEN, read_environ
+from ._calls.permits import ask_permit, is_served_further_out
+from ._calls.response import HeldResponse, ResponseAbortedError, refusal_headers
+from ._context.checks import or_level
+from ._context.scope import Resumable, Scope, log
 from ._errors import InvalidXidError
-from ._headers import REFUSAL_TYPE, WRITTEN, read_environ
-from ._permits import ask_permit, is_served_further_out
-from ._response import HeldResponse, ResponseAbortedError, refusal_headers
 
 __all__ = ["XidMiddleware"]
 

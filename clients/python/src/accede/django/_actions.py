@@ -11,11 +11,11 @@ from django.db import connections, transaction
 from django.http import HttpRequest, HttpResponse
 from django.views.decorators.csrf import csrf_exempt
 
-from .._callback import respond
-from .._callback_servers import wsgi_request
+from .._actions.callback import respond
+from .._actions.callback_servers import wsgi_request
 
 if TYPE_CHECKING:
-    from .._actions import Actions
+    from .._actions.registry import Actions
 
 
 def view_of(actions: Actions) -> Callable[..., HttpResponse]:

@@ -10,8 +10,8 @@ from django.core.exceptions import ImproperlyConfigured
 from django.db import connections
 from django.db.backends.base.base import BaseDatabaseWrapper
 
-from .._connection import is_proxied
-from .._waiting import in_thread
+from .._context.waiting import in_thread
+from .._databases.connection import is_proxied
 
 VENDORS = ("postgresql", "mysql")
 

@@ -6,9 +6,9 @@ from typing import Any
 
 from django.db import connections
 
-from .._connection import link_of
-from .._enclosing import note_local_transaction
-from .._work import Work
+from .._context.enclosing import note_local_transaction
+from .._context.work import Work
+from .._databases.connection import link_of
 
 
 def has_written_before(moment: int) -> bool:

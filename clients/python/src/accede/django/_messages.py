@@ -9,9 +9,7 @@ from django.db import DEFAULT_DB_ALIAS, connections
 from django.db.backends.base.base import BaseDatabaseWrapper
 from django.http import HttpRequest
 
-from .._connection import is_proxied, link_of
-from .._late_work import learn_decision
-from .._messages import (
+from .._actions.messages import (
     Row,
     check_joins,
     inbox_insert,
@@ -21,7 +19,9 @@ from .._messages import (
     outbox_insert,
     outbox_row,
 )
-from .._verifier import Message, Verifier
+from .._actions.verifier import Message, Verifier
+from .._coordinator.late_work import learn_decision
+from .._databases.connection import is_proxied, link_of
 from ._aliases import joins
 
 

@@ -12,13 +12,13 @@ from django.conf import settings
 from django.core.exceptions import ImproperlyConfigured
 from django.http import HttpRequest, HttpResponse, HttpResponseBadRequest
 
-from .._body import HeldBody
-from .._checks import has_level
-from .._context import Resumable, Scope
+from .._calls.body import HeldBody
+from .._calls.headers import REFUSAL_TYPE, read_environ
+from .._calls.permits import ask_permit, ask_permit_async, is_served_further_out
+from .._calls.response import HeldResponse, Verdict, refusal_headers
+from .._context.checks import has_level
+from .._context.scope import Resumable, Scope
 from .._errors import InvalidXidError
-from .._headers import REFUSAL_TYPE, read_environ
-from .._permits import ask_permit, ask_permit_async, is_served_further_out
-from .._response import HeldResponse, Verdict, refusal_headers
 
 
 class XidMiddleware:

@@ -9,10 +9,10 @@ from typing import Any
 from django.conf import settings
 from django.db.backends.base.base import BaseDatabaseWrapper
 
-from .._checks import has_level
-from .._commit_hooks import register
-from .._context import attempts, current_scope
-from .._coordinator import Outcome
+from .._context.checks import has_level
+from .._context.scope import attempts, current_scope
+from .._coordinator.client import Outcome
+from .._transactions.commit_hooks import register
 from ._aliases import is_outside
 
 

@@ -9,10 +9,10 @@ from weakref import WeakSet
 from django.db import Error, transaction
 from django.db.backends.base.base import BaseDatabaseWrapper
 
-from .._checks import refuses
-from .._connection import State, link_of
-from .._context import current_scope
-from .._mysql_link import MySqlLink
+from .._context.checks import refuses
+from .._context.scope import current_scope
+from .._databases.connection import State, link_of
+from .._databases.mysql.link import MySqlLink
 
 _HIDDEN = (
     "a database error was caught inside atomic(), which then rolled back its writes without "

@@ -10,7 +10,7 @@ from django.db import connections, transaction
 from django.db.backends.base.base import BaseDatabaseWrapper
 from django.utils.connection import ConnectionProxy
 
-from .._sql import Sql, Statement
+from .._databases.sql import Sql, Statement
 from ._aliases import joins, may_join, reaches_proxy
 
 # PostgreSQL cannot see a deadlock in which the holder of the row is the same thread.

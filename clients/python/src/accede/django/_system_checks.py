@@ -8,7 +8,7 @@ from django.conf import settings
 from django.core import checks
 from django.utils.module_loading import import_string
 
-from .._checks import has_level
+from .._context.checks import has_level
 from ._middleware import XidMiddleware
 
 _MISSING = (

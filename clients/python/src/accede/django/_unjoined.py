@@ -7,10 +7,10 @@ from typing import Any
 
 from django.db import NotSupportedError
 
-from .._connection import is_proxied
-from .._context import current_xid
-from .._late_work import learn_decision
-from .._sql_text import effects_of, only_reads, writes
+from .._context.scope import current_xid
+from .._coordinator.late_work import learn_decision
+from .._databases.connection import is_proxied
+from .._databases.sql_text import effects_of, only_reads, writes
 from ._aliases import is_outside
 
 # These methods of a cursor bypass the execute wrappers.

@@ -15,18 +15,18 @@ from django.db import DEFAULT_DB_ALIAS, connections
 from django.db.backends.base.base import BaseDatabaseWrapper
 from django.db.backends.signals import connection_created
 
-from .._action_handlers import handler_contexts
-from .._blocks import local
-from .._checks import has_level
-from .._databases import discoveries, note_connection, note_database
-from .._dbapi import ending, hook_all_cursors
-from .._drivers import hook
-from .._hook import thread_cleanups
-from .._late_work import wait_for_decision
-from .._mysql_drivers import hook_and_ask
-from .._psycopg_pool import add_gate
-from .._remote_work import enclosing_write_checks
-from .._sql_errors import mysql_package
+from .._actions.handlers import handler_contexts
+from .._actions.remote_work import enclosing_write_checks
+from .._context.checks import has_level
+from .._coordinator.late_work import wait_for_decision
+from .._databases.drivers import hook
+from .._databases.errors import mysql_package
+from .._databases.mysql.drivers import hook_and_ask
+from .._databases.pools.psycopg import add_gate
+from .._databases.postgres.dbapi import ending, hook_all_cursors
+from .._databases.registry import discoveries, note_connection, note_database
+from .._transactions.blocks import local
+from .._transactions.hook import thread_cleanups
 from ._aliases import check_settings, is_outside, joins, may_join
 from ._enclosing import has_written_before, watch_atomic
 from ._on_commit import defer_on_commit

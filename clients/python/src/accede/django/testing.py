@@ -16,8 +16,8 @@ from django.test import TransactionTestCase
 from django.test.runner import DiscoverRunner
 from django.test.utils import iter_test_cases  # type: ignore[attr-defined]
 
-from .._blocks import local
 from .._errors import UsageError
+from .._transactions.blocks import local
 from ..testing import Environment, current
 from ..testing._environment import URL_VARIABLE
 from ._aliases import joins, may_join

@@ -11,11 +11,7 @@ from typing import Any
 import grpc
 from grpc import aio
 
-from .. import _checks
-from .._calls import Call, expect_response, note_lenient_call, note_written
-from .._context import Scope, current_xid
-from .._errors import UsageError
-from .._headers import (
+from .._calls.headers import (
     CALL,
     HEADERS,
     JOINED,
@@ -25,8 +21,12 @@ from .._headers import (
     context_headers,
     new_call_id,
 )
-from .._late_work import wait_for_decision, wait_for_decision_async
-from .._work import Work
+from .._calls.outgoing import Call, expect_response, note_lenient_call, note_written
+from .._context import checks
+from .._context.scope import Scope, current_xid
+from .._context.work import Work
+from .._coordinator.late_work import wait_for_decision, wait_for_decision_async
+from .._errors import UsageError
 
 _Codes = Collection[grpc.StatusCode]
 _DETAILS = ("method", "timeout", "credentials", "wait_for_ready", "compression")
@@ -199,7 +199,7 @@ class _AioInterceptor(_Settings):
         work = _GrpcCall(details.method, self._strict, self._allow, call_id)
         try:
             call = await continuation(details, request)
-            if self._strict and isinstance(self, _AioUnaryUnary) and _checks.are_on():
+            if self._strict and isinstance(self, _AioUnaryUnary) and checks.are_on():
                 # Only an interceptor that is still running can make the call fail.
                 with suppress(grpc.RpcError):
                     await call

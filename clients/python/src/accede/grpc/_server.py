@@ -11,12 +11,12 @@ from typing import Any
 import grpc
 from grpc import aio
 
-from .._checks import or_level
-from .._context import Resumable, Scope, inherited_scope
+from .._calls.headers import MissingXidError, confirmation, read_headers
+from .._calls.permits import ask_permit, ask_permit_async, is_served_further_out
+from .._calls.response import Verdict, refusal_headers
+from .._context.checks import or_level
+from .._context.scope import Resumable, Scope, inherited_scope
 from .._errors import InvalidXidError
-from .._headers import MissingXidError, confirmation, read_headers
-from .._permits import ask_permit, ask_permit_async, is_served_further_out
-from .._response import Verdict, refusal_headers
 from ._status import HeldStatus
 
 # Health checks and reflection belong to no transaction, even on a strict server.

@@ -8,7 +8,7 @@ from typing import Any, NoReturn
 import grpc
 from grpc import aio
 
-from .._headers import WRITTEN
+from .._calls.headers import WRITTEN
 
 
 class HeldStatus:

@@ -8,11 +8,11 @@ from socketserver import ThreadingMixIn
 from typing import Any
 from wsgiref.simple_server import WSGIRequestHandler, WSGIServer
 
-from .._action_handlers import on_new_loop
-from .._actions import Actions, Endpoint
-from .._callback_servers import WsgiApp
-from .._verifier import Verifier
-from .._waiting import run_on, running_loop
+from .._actions.callback_servers import WsgiApp
+from .._actions.handlers import on_new_loop
+from .._actions.registry import Actions, Endpoint
+from .._actions.verifier import Verifier
+from .._context.waiting import run_on, running_loop
 
 
 class _Server(ThreadingMixIn, WSGIServer):

@@ -10,14 +10,14 @@ from contextlib import ExitStack, asynccontextmanager, contextmanager, suppress
 from datetime import timedelta
 from unittest import mock
 
-from .. import _keys
-from .._actions import Actions
-from .._blocks import local
-from .._context import log
-from .._coordinator import default_coordinator
+from .._actions.registry import Actions
+from .._context.scope import log
+from .._context.waiting import in_thread, seconds
+from .._coordinator.client import default_coordinator
 from .._errors import UsageError
-from .._transaction import transaction
-from .._waiting import in_thread, seconds
+from .._transactions import keys
+from .._transactions.blocks import local
+from .._transactions.transaction import transaction
 from ._action_server import ActionServer
 from ._dev import Dev
 
@@ -80,7 +80,7 @@ class Environment:
             self._server = ActionServer(self.secret)
             ending.callback(self._server.stop)
             ending.enter_context(mock.patch.object(Actions, "_override", self._server.endpoint))
-            ending.enter_context(mock.patch.object(_keys, "salt", secrets.token_hex(8)))
+            ending.enter_context(mock.patch.object(keys, "salt", secrets.token_hex(8)))
             ending.enter_context(_as_default(self.coordinator))
             running.append(self)
             ending.callback(running.remove, self)
@@ -135,7 +135,7 @@ class Environment:
 
     def forget_keys(self) -> None:
         """Makes this process's idempotency keys new again. The runners call it after each test."""
-        _keys.salt = secrets.token_hex(8)
+        keys.salt = secrets.token_hex(8)
 
     def _end_test(self) -> None:
         """Keeps a test's late cancels and messages, and its keys, out of the next one."""

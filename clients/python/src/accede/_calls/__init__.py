@@ -1,0 +1,1 @@
+"""Incoming and outgoing requests: what the middleware and the clients share."""

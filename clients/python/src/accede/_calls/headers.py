@@ -1,0 +1,182 @@
+"""Reads and writes the HTTP headers that carry a transaction."""
+
+from __future__ import annotations
+
+import re
+import secrets
+import time
+from collections.abc import Callable, Mapping, MutableMapping
+from typing import Any
+
+from .._context.checks import has_level
+from .._context.scope import Scope, current_scope
+from .._context.xid import parse_xid
+from .._errors import InvalidXidError
+
+_XID = "x-accede-xid"
+_SEATA_XID = "tx_xid"
+_DEADLINE = "x-accede-deadline-ms"
+_CONTEXT = "x-accede-context"
+_MAX_DEADLINE_MS = 2**32 - 1
+
+CALL = "x-accede-call"
+HEADERS = (_XID, _SEATA_XID, _DEADLINE, _CONTEXT, CALL)
+ROLLBACK_ONLY = "x-accede-rollback-only"
+JOINED = "x-accede-joined"
+WRITTEN = "x-accede-written"
+SAFE_METHODS = ("GET", "HEAD", "OPTIONS", "TRACE")
+REFUSAL_TYPE = "text/plain; charset=utf-8"
+CALLBACK_ID = re.compile(r"[0-9a-f]{16}-[0-9]+-\w+")
+"""The `webhook-id` of an action or a saga step: XID-BRANCH-DIRECTION."""
+action_bases: set[str] = set()
+"""The paths of the URLs of this process's `Actions`."""
+action_names: set[str] = set()
+
+
+class MissingXidError(InvalidXidError):
+    """A strict service got a request without a transaction."""
+
+
+def outgoing_headers() -> dict[str, str]:
+    """Returns the headers that make a request part of the current transaction, if there is one."""
+    scope = current_scope()
+    if scope.xid is None:
+        return {}
+    if scope.deadline is None:
+        return {_XID: scope.xid}
+    left_ms = max(0, int((scope.deadline - time.monotonic()) * 1000))
+    return {_XID: scope.xid, _DEADLINE: str(left_ms)}
+
+
+def new_call_id(method: object) -> str | None:
+    """What lets the called service recognize a repeat of a call that may write."""
+    return secrets.token_hex(8) if has_level() and may_write(method) else None
+
+
+def call_headers(call_id: str | None) -> dict[str, str]:
+    """Like `outgoing_headers`, for one call of a hooked client."""
+    own = outgoing_headers()
+    return {**own, CALL: call_id} if own and call_id else own
+
+
+def confirmation(scope: Scope) -> list[tuple[str, str]]:
+    """The headers by which a response says that the middleware has seen its request's."""
+    echo = [(CALL, scope.call_id)] if scope.call_id else []
+    return [(JOINED, str(scope.xid)), *echo]
+
+
+def may_write(method: object) -> bool:
+    return str(method).upper() not in SAFE_METHODS
+
+
+def context_headers(strict: bool) -> dict[str, str]:
+    """What keeps a called service from taking a call that has lost its XID for an ordinary one."""
+    scope = current_scope()
+    has_context = scope.xid or scope.is_local or scope.is_suspended
+    return {_CONTEXT: "none"} if strict and not has_context else {}
+
+
+def values_of(header: str) -> list[str]:
+    """Splits a header that a gateway or a relaying service may have repeated."""
+    return [value.strip(" \t") for value in header.split(",")]
+
+
+def remove_headers(headers: MutableMapping[str, Any]) -> None:
+    for name in HEADERS:
+        headers.pop(name, None)
+
+
+def write_headers(headers: MutableMapping[str, Any], strict: bool, call_id: str | None) -> bool:
+    """Replaces the transaction headers if there is a current transaction, and says if it did."""
+    own = call_headers(call_id)
+    if own:
+        remove_headers(headers)
+    elif strict:
+        headers.pop(_CONTEXT, None)
+    headers.update(own or context_headers(strict))
+    return bool(own)
+
+
+def read_headers(
+    header: Callable[[str], str | None],
+    method: str,
+    strict: bool,
+    local_by_default: bool,
+    path: str = "",
+) -> Scope:
+    """Returns a request's scope. `header` gives a header's values, joined by commas.
+
+    Raises InvalidXidError for a request that must be refused: outside its transaction, its writes
+    would survive a rollback.
+    """
+
+    def values(name: str) -> list[str]:
+        joined = header(name)
+        return [] if joined is None else values_of(joined)
+
+    xids = {_read_xid(name, value) for name in (_XID, _SEATA_XID) for value in values(name)}
+    if len(xids) > 1:
+        first, second, *_ = sorted(xids)
+        raise InvalidXidError(
+            f"the request names two transactions, {first} and {second}: "
+            "a proxy or client added a header that was already set"
+        )
+    if xids:
+        deadline = min(map(_read_deadline, values(_DEADLINE)), default=None)
+        call_id = _read_call_id(values(CALL))
+        return Scope(xids.pop(), deadline, request=f"{method} {path}", call_id=call_id)
+    if strict and CALLBACK_ID.fullmatch(header("webhook-id") or "") and _is_for_action(path):
+        # Nothing is verified yet, so this is not `local`. An action's handlers enter that.
+        return Scope()
+    if strict and method not in SAFE_METHODS:
+        raise MissingXidError(
+            f"this service requires a transaction, and the request has no header {_XID}; nothing "
+            "was done. Usual causes: the caller's HTTP client does not send it, or the call was "
+            "made in another thread or outside any transaction"
+        )
+    is_local = local_by_default and "none" not in values(_CONTEXT)
+    return Scope(is_local=is_local, is_safe_request=method in SAFE_METHODS)
+
+
+def read_environ(environ: Mapping[str, Any], strict: bool, local_by_default: bool) -> Scope:
+    """Like `read_headers`, for a WSGI environment or Django's `request.META`."""
+    return read_headers(
+        lambda name: environ.get("HTTP_" + name.upper().replace("-", "_")),
+        environ["REQUEST_METHOD"],
+        strict,
+        local_by_default,
+        environ.get("SCRIPT_NAME", "") + environ.get("PATH_INFO", ""),
+    )
+
+
+def _is_for_action(path: str) -> bool:
+    """Also by the name, because a gateway may have changed the beginning of the path."""
+    base, _, name = path.rpartition("/")
+    return name in action_names or (bool(base) and base in action_bases)
+
+
+def _read_xid(name: str, value: str) -> str:
+    try:
+        return parse_xid(value)
+    except InvalidXidError as error:
+        raise InvalidXidError(
+            f"header {name}: {error}; send the XID of the caller's transaction, or omit the header"
+        ) from None
+
+
+def _read_call_id(values: list[str]) -> str | None:
+    if len(set(values)) > 1 or not all(re.fullmatch("[!-~]{1,64}", value) for value in values):
+        raise InvalidXidError(
+            f"header {CALL}: {','.join(values)[:80]!a} is not one id of 1 to 64 visible ASCII "
+            "characters"
+        )
+    return values[0] if values else None
+
+
+def _read_deadline(value: str) -> float:
+    if not re.fullmatch("[0-9]{1,20}", value) or int(value) > _MAX_DEADLINE_MS:
+        raise InvalidXidError(
+            f"header {_DEADLINE}: {value[:40]!a} is not a number of milliseconds "
+            f"between 0 and {_MAX_DEADLINE_MS}"
+        )
+    return time.monotonic() + int(value) / 1000

@@ -1,0 +1,93 @@
+"""Runs a call at most once: a request with `x-accede-call` needs the coordinator's permit."""
+
+from __future__ import annotations
+
+import asyncio
+import functools
+import os
+import secrets
+import threading
+from collections.abc import Callable
+from contextlib import suppress
+from queue import Full, Queue
+
+from .._context.scope import Scope, inherited_scope, log
+from .._context.waiting import in_thread
+from .._context.work import obstacle
+from .._coordinator.client import about, default_coordinator
+from .._coordinator.member import CallError
+from .._errors import BeginError
+from .headers import SAFE_METHODS
+
+# The coordinator may wait for 3 s until an earlier attempt is released.
+_SECONDS_PER_START = 5.0
+_MAX_QUEUED_RELEASES = 1000
+_RELEASING_THREADS = 2
+
+
+def is_served_further_out(scope: Scope) -> bool:
+    """Whether another layer of the middleware serves this call, and so must see all its work."""
+    outer = inherited_scope()
+    is_same_call = (outer.xid, outer.call_id) == (scope.xid, scope.call_id)
+    # A finished scope has leaked from the connection's previous request.
+    return scope.call_id is not None and is_same_call and not outer.is_finished
+
+
+def ask_permit(scope: Scope, target: str | None = None) -> str | None:
+    """Returns the refusal if the handler must not run. `target` defaults to `scope.request`."""
+    if not _needs_permit(scope):
+        return None
+    request = {
+        **about(str(scope.xid)),
+        "call": scope.call_id,
+        "target": target or scope.request,
+        "attempt": str(secrets.randbits(64)),
+    }
+    try:
+        call = default_coordinator()._call
+        response = call("Calls/Start", request, attempt_seconds=_SECONDS_PER_START)
+    except (BeginError, CallError) as error:
+        reason = f"the coordinator did not say whether this call has run before: {error}"
+    else:
+        if response["granted"]:
+            release = functools.partial(call, "Calls/Release", request)
+            scope.at_end = functools.partial(_release_if_repeatable, release)
+            return None
+        reason = response.get("reason") or "the coordinator refused it"
+    log.warning("%s did not run in transaction %s: %s", scope.request, scope.xid, reason)
+    return f"this request did not run, so roll back {scope.xid}: {reason}"
+
+
+async def ask_permit_async(scope: Scope, target: str | None = None) -> str | None:
+    if not _needs_permit(scope):
+        return None
+    return await asyncio.wrap_future(in_thread(lambda: ask_permit(scope, target)))
+
+
+def _needs_permit(scope: Scope) -> bool:
+    return scope.call_id is not None and scope.request.partition(" ")[0] not in SAFE_METHODS
+
+
+def _release_if_repeatable(release: Callable[[], object], scope: Scope) -> None:
+    # First, because looking at pending work notices its commits.
+    if obstacle(scope) or (scope.may_have_written and not scope.is_safe_to_repeat):
+        return
+    # Python 3.12 starts no thread once the process is exiting.
+    with suppress(Full, RuntimeError):
+        _releases(os.getpid()).put_nowait(release)
+
+
+@functools.cache
+def _releases(process: int) -> Queue[Callable[[], object]]:
+    """One queue for each process, because a fork has none of the threads."""
+
+    def send() -> None:
+        while True:
+            # Without its release, a call merely cannot be repeated.
+            with suppress(Exception):
+                queue.get()()
+
+    queue: Queue[Callable[[], object]] = Queue(_MAX_QUEUED_RELEASES)
+    for _ in range(_RELEASING_THREADS):
+        threading.Thread(target=send, name="accede-releases", daemon=True).start()
+    return queue

@@ -1,0 +1,271 @@
+"""What all servers share: whether a request under an XID may report success, and when."""
+
+from __future__ import annotations
+
+import asyncio
+import math
+import time
+from collections.abc import Iterable, Mapping
+from concurrent.futures import Future
+
+from .._context.checks import refuses, with_hint
+from .._context.scope import Scope, log
+from .._context.waiting import in_thread, pauses
+from .._context.work import Work, ask, ask_async, check_conflict, obstacle, pending
+from .._coordinator.client import default_coordinator
+from .._coordinator.member import CallError
+from .._errors import AccedeError, BeginError
+from .headers import ROLLBACK_ONLY, WRITTEN, confirmation
+
+_MAX_HELD_BYTES = 1 << 20
+_MAX_WAIT_SECONDS = 30
+# Nothing tells whether a task will still end an idle local transaction.
+_MAX_IDLE_SECONDS = 1
+# Transports repeat these as they do a 5xx.
+_RETRIED = (408, 429)
+_LOST = "a local transaction that was open when the response was produced did not commit"
+
+
+class ResponseAbortedError(AccedeError):
+    """Stops an application whose response was refused, or makes the server cut a body short."""
+
+
+class Verdict:
+    """Decides whether a request's work is in its transaction. A refusal is the caller's text."""
+
+    def __init__(self, scope: Scope) -> None:
+        self.scope = scope
+        self.is_marked = False
+        """The response, whether kept or replaced, must tell the caller to roll back."""
+        self._promised: set[Work] = set()
+        self._failure: str | None = None
+        self._is_server_error = self._has_tried_rollback = False
+
+    @property
+    def is_success(self) -> bool:
+        return self._failure is None
+
+    @property
+    def marks(self) -> list[tuple[str, str]]:
+        """The headers or trailers that tell the caller what became of its request."""
+        written = (WRITTEN, "1" if self.scope.may_have_written and not self._is_excused else "0")
+        return [written, (ROLLBACK_ONLY, "1")] if self.is_marked else [written]
+
+    def note_error_status(self, status: object, is_server_error: bool) -> None:
+        self._failure, self._is_server_error = f"responded with {status}", is_server_error
+
+    def note_error(self, error: BaseException) -> None:
+        self._failure, self._is_server_error = f"raised {type(error).__name__}", True
+
+    def note_produced(self) -> None:
+        """The response may rely on what is pending now, so all of that must commit."""
+        if self.is_success:
+            ask(self.scope)
+            self._promised.update(pending(self.scope))
+
+    async def note_produced_async(self) -> None:
+        if self.is_success:
+            await ask_async(self.scope)
+            self._promised.update(pending(self.scope))
+
+    def finish(self) -> str | None:
+        """Finishes the scope, and returns the refusal, if any."""
+        self.scope.is_finished = True
+        ask(self.scope)
+        refusal = self._refusal()
+        if reason := self._reason_to_roll_back():
+            return self._roll_back(reason) or refusal
+        return refusal
+
+    async def finish_async(self, wait: bool) -> str | None:
+        """Like `finish`. With `wait`, other tasks first get time to end what is pending."""
+        try:
+            if wait:
+                await self._wait()
+        finally:
+            self.scope.is_finished = True
+        await ask_async(self.scope)
+        refusal = self._refusal()
+        if reason := self._reason_to_roll_back():
+            return await asyncio.wrap_future(in_thread(lambda: self._roll_back(reason))) or refusal
+        return refusal
+
+    def abort(self, error: BaseException) -> None:
+        """For an error after which no response can be sent, or completed."""
+        if rollback := self._start_abort(error):
+            rollback.result()
+
+    async def abort_async(self, error: BaseException) -> None:
+        # A coroutine that is being closed must not wait.
+        if (rollback := self._start_abort(error)) and not isinstance(error, GeneratorExit):
+            await asyncio.wrap_future(rollback)
+
+    def fail(self, error: Exception) -> str:
+        """Returns the refusal for an error that came after a successful response was produced."""
+        self.scope.is_finished = self.is_marked = True
+        log.error("a request in transaction %s failed late", self.scope.xid, exc_info=error)
+        # Only the type: the message is the application's, and may not be meant for its callers.
+        return self._text(f"it raised {type(error).__name__} after it had produced its response")
+
+    @property
+    def is_due(self) -> bool:
+        """Whether the response must start while the application goes on."""
+        return False
+
+    @property
+    def _can_refuse(self) -> bool:
+        return self.is_success
+
+    @property
+    def _is_excused(self) -> bool:
+        """Whether the request has failed, but its caller may repeat it despite its writes."""
+        if self.is_success or not self.scope.is_safe_to_repeat:
+            return False
+        return not (self.is_marked or obstacle(self.scope, at_end=not self.is_due))
+
+    async def _wait(self) -> None:
+        scope, last_active = self.scope, time.monotonic()
+        give_up = min(scope.deadline or math.inf, last_active + _MAX_WAIT_SECONDS)
+        for pause in pauses(0.002, 0.1):
+            await ask_async(scope)
+            works, now = pending(scope, at_end=True), time.monotonic()
+            self._promised.update(works if self.is_success else ())
+            if scope.rollback_reason or not works:
+                return
+            last_active = max(
+                last_active, *(now if it.is_running else it.last_used for it in works)
+            )
+            if now + pause > min(give_up, last_active + _MAX_IDLE_SECONDS):
+                return
+            await asyncio.sleep(pause)
+
+    def _refusal(self) -> str | None:
+        if self.is_success:
+            check_conflict(self.scope)
+        reason = obstacle(self.scope, at_end=not self.is_due)
+        if (
+            reason is None
+            and self.is_success
+            and not all(it.has_committed for it in self._promised)
+        ):
+            reason = _LOST
+        if reason is None:
+            return None
+        refusal = self._text(reason) if self._can_refuse else None
+        if not self.is_marked:
+            log.warning("a request tells its caller to roll back %s: %s", self.scope.xid, reason)
+        self.is_marked = True
+        return refusal
+
+    def _start_abort(self, error: BaseException) -> Future[str | None] | None:
+        if self.scope.xid is None:
+            return None
+        self.scope.is_finished = True
+        if not isinstance(error, Exception):
+            # A canceled request's handler may still be running in a thread.
+            self.scope.at_end = None
+        self.note_error(error)
+        reason = self._reason_to_roll_back()
+        return in_thread(lambda: self._roll_back(reason)) if reason else None
+
+    def _reason_to_roll_back(self) -> str | None:
+        """A transport that repeats a failed request hides its mark, and both would commit."""
+        if self.is_success or self._has_tried_rollback or self._is_excused:
+            return None
+        may_still_write = self._is_server_error and pending(self.scope)
+        if not (may_still_write or self.scope.may_have_written):
+            return None
+        reason = f"{self.scope.request} wrote, and then {self._failure}"
+        problem = f"{reason}, so its writes may commit; fail before writing, or call roll_back_only"
+        if not (self.is_marked or self.scope.is_safe_to_repeat):
+            reason += "; if its writes are idempotent, call accede.safe_to_repeat"
+        if not (self._is_server_error or self.is_marked):
+            if not refuses("error after a write", problem):
+                return None
+            reason = with_hint(reason)
+        self.is_marked = self._has_tried_rollback = True
+        return reason
+
+    def _roll_back(self, reason: str) -> str | None:
+        """Returns a refusal, which no transport repeats, unless the coordinator confirms."""
+        xid = str(self.scope.xid)
+        try:
+            default_coordinator()._roll_back_promptly(xid, reason)
+        except (BeginError, CallError) as error:
+            log.warning("%s, but cannot roll back transaction %s: %s", reason, xid, error)
+            return self._text(reason)
+        log.warning("rolled back transaction %s: %s", xid, reason)
+        return None
+
+    def _text(self, reason: str) -> str:
+        text = f"this service's work is not complete, so roll back {self.scope.xid}: {reason}"
+        return text.encode(errors="replace").decode()
+
+
+class HeldResponse(Verdict):
+    """Follows an HTTP response that the middleware holds back.
+
+    The middleware calls `start`, then `add` for each chunk. When `is_due`, it finishes the scope
+    and sets `is_released`. The chunk that completes the body is always held to the very end.
+    """
+
+    def __init__(self, scope: Scope) -> None:
+        super().__init__(scope)
+        self.is_started = self.is_released = self._is_event_stream = False
+        self._size, self._length = 0, math.inf
+
+    def start(self, status: int, headers: Iterable[tuple[str, str]]) -> None:
+        fields = {name.lower(): value.strip().lower() for name, value in headers}
+        self.is_started, self._failure = True, None
+        if status >= 400:
+            self.note_error_status(status, is_server_error=status >= 500 or status in _RETRIED)
+        self._is_event_stream, self._length = _is_event_stream(fields), _length(fields)
+
+    def add(self, size: int, is_last: bool = False) -> None:
+        self._size += size
+        if is_last:
+            self._length = self._size
+        if self.is_released and self._can_refuse and self.scope.rollback_reason is not None:
+            raise ResponseAbortedError(self._text(self.scope.rollback_reason))
+
+    @property
+    def _can_refuse(self) -> bool:
+        # An error that has left without the mark can only be cut short.
+        return self.is_success or (self.is_released and not self.is_marked)
+
+    @property
+    def own_headers(self) -> list[tuple[str, str]]:
+        """What the middleware adds to the response, or to its replacement."""
+        return [*confirmation(self.scope), *self.marks]
+
+    @property
+    def is_complete(self) -> bool:
+        return self._size >= self._length
+
+    @property
+    def is_due(self) -> bool:
+        is_stream = self._is_event_stream or self._size > _MAX_HELD_BYTES
+        return is_stream and not self.is_complete and not self.is_released
+
+    @property
+    def is_replaceable(self) -> bool:
+        return self.is_started and self.is_success and not self.is_released
+
+
+def refusal_headers(scope: Scope) -> list[tuple[str, str]]:
+    """For a request that has got no permit. An earlier attempt may have written."""
+    return [*confirmation(scope), (WRITTEN, "1"), (ROLLBACK_ONLY, "1")]
+
+
+def may_start_early(headers: Mapping[str, str]) -> bool:
+    """Whether a called service may have released this response before it was done."""
+    return _is_event_stream(headers) or _length(headers) > _MAX_HELD_BYTES
+
+
+def _is_event_stream(headers: Mapping[str, str]) -> bool:
+    return headers.get("content-type", "").startswith("text/event-stream")
+
+
+def _length(headers: Mapping[str, str]) -> float:
+    length = headers.get("content-length", "")
+    return int(length) if length.isdecimal() else math.inf

@@ -1,0 +1,37 @@
+"""Notices a wrapped function whose code does not run during its call."""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Callable
+from contextlib import _GeneratorContextManagerBase
+from types import AsyncGeneratorType, CoroutineType, GeneratorType
+from typing import Any, TypeVar
+
+from .checks import refuses
+
+_Result = TypeVar("_Result")
+
+_DEFERRED = (GeneratorType, AsyncGeneratorType, CoroutineType, _GeneratorContextManagerBase)
+
+
+def is_generator_function(function: object) -> bool:
+    return inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function)
+
+
+def refuse_deferred(result: _Result, function: Callable[..., Any], wrapper: str) -> _Result:
+    """Returns a function's result, unless that is code which would run outside its wrapper."""
+    # By type, because `isinstance` would evaluate a lazy object, such as Django's `request.user`.
+    if not issubclass(type(result), _DEFERRED) or getattr(result, "__name__", "") == "<genexpr>":
+        return result
+    problem = (
+        f"{function!r} returned a generator or a coroutine, whose code does not run inside "
+        f"{wrapper}; wrap a function that consumes or awaits it"
+    )
+    # Any other function may have done its work, and return a stream of the results.
+    is_certain = is_generator_function(inspect.unwrap(function))
+    if refusal := problem if is_certain else refuses("deferred code", problem):
+        if inspect.iscoroutine(result):
+            result.close()
+        raise TypeError(refusal)
+    return result

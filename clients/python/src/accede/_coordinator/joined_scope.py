@@ -1,0 +1,64 @@
+"""The scope of `use_xid`, whose end says nothing about its transaction."""
+
+from __future__ import annotations
+
+from .._context.checks import are_on, refuses, with_hint
+from .._context.scope import Scope
+from .._errors import BeginError
+from .client import Outcome, default_coordinator, rolled_back
+from .member import CallError
+
+_SECONDS_PER_QUESTION = 3.0
+
+
+class JoinedScope(Scope):
+    """A task that outlives the block stays in the transaction until that is decided.
+
+    The task never waits for the decision, because the code that decides may be awaiting the task.
+    """
+
+    _can_ask = True
+
+    @property
+    def live_xid(self) -> str | None:
+        return None if self.is_settled else self.xid
+
+    @property
+    def must_ask(self) -> bool:
+        return self.is_over and self._can_ask and not self.is_settled
+
+    def end(self) -> None:
+        self.is_finished, self.is_over = are_on(), True
+        self.leave_pools()
+
+    def ask_for_decision(self) -> None:
+        try:
+            verdict = default_coordinator()._poll(str(self.xid), _SECONDS_PER_QUESTION)
+        except (BeginError, CallError) as error:
+            self._can_ask = False
+            if isinstance(error, CallError) and error.is_unknown_xid:
+                self.settle(f"its outcome is unknown: {error}")
+            return
+        if verdict.outcome is not Outcome.ACTIVE:
+            self.settle(verdict.refusal)
+
+    def check_late_join(self, name: str) -> None:
+        if not self.is_over or self.is_settled:
+            return
+        problem = (
+            f"transaction {name!r} began after its use_xid block had ended, so {self.xid} may "
+            "commit without it; await it inside the block, or start it in accede.local to make it "
+            "independent"
+        )
+        if refusal := refuses("late join", problem):
+            default_coordinator().roll_back(str(self.xid), refusal)
+            raise rolled_back(str(self.xid), "REQUESTED", refusal)
+
+    def roll_back_only(self, reason: str) -> None:
+        # The block's end, which would do this, is past. In a thread, it could lose to the commit.
+        if self.is_over and not self.is_finished and self.rollback_reason is None:
+            default_coordinator().roll_back(str(self.xid), reason)
+        super().roll_back_only(reason)
+
+    def why_closed(self) -> str:
+        return self.refusal or with_hint("its use_xid block had ended")

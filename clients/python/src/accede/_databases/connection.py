@@ -1,0 +1,379 @@
+"""What the drivers' hooks share: a connection's `accede.xid`, and its local transaction."""
+
+from __future__ import annotations
+
+import asyncio
+import re
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass
+from enum import Enum, IntEnum, auto
+from typing import Any
+from weakref import WeakKeyDictionary
+
+from .._context.enclosing import note_local_transaction
+from .._context.scope import Scope, attempts, current_scope, inherited_scope
+from .._context.waiting import in_thread
+from .._context.work import Attempt, Work
+from .errors import is_conflict, is_definite, is_refused_write
+from .sql_text import is_one_select
+
+_QUESTION = "SHOW accede.state"
+_DIRECT_QUESTION = (
+    "SELECT CASE WHEN pg_current_xact_id_if_assigned() IS NULL THEN 'read' ELSE 'written' END"
+)
+
+# These need no XID, and some drivers refuse a SET in the failed transaction that they end.
+ENDING = re.compile(r"\s*(COMMIT|ROLLBACK)(\s+TO\s+(SAVEPOINT\s+)?\w+)?\s*;?\s*", re.IGNORECASE)
+
+_RUNNING = "a statement was still running at the end; wait for the thread or task that sent it"
+_FAILED = "a local transaction had failed and was still open at the end; roll it back, or raise"
+_BROKEN = "a connection broke while its local transaction was still open"
+_OPEN = (
+    "a local transaction that wrote was still open at the end; commit the session, or leave "
+    "atomic(), inside accede.transaction or the request"
+)
+
+
+class Found(IntEnum):
+    NOTHING = 0
+    ROW_LOCKS = 1
+    WRITES = 2
+
+    @classmethod
+    def of(cls, state: object) -> Found:
+        """Takes the proxy's answer. A transaction that has failed may have written."""
+        name = state.decode() if isinstance(state, bytes) else state
+        if name in ("idle", "read"):
+            return cls.NOTHING
+        return cls.ROW_LOCKS if name == "locked" else cls.WRITES
+
+
+class State(Enum):
+    """What the driver knows without asking. A closed connection is idle."""
+
+    IDLE = auto()
+    BUSY = auto()
+    OPEN = auto()
+    FAILED = auto()
+
+
+LIBPQ_STATES = {0: State.IDLE, 1: State.BUSY, 2: State.OPEN, 3: State.FAILED, 4: State.IDLE}
+
+
+@dataclass
+class Query:
+    """A statement of the package's own. The driver's hook sends it, and fills in `value`."""
+
+    text: str
+    value: object = None
+
+
+class Link:
+    """The package's view of one physical connection. Each driver has a subclass.
+
+    Around a statement, the driver's hook sends the queries of `start`, then the statement, and then
+    calls `stop`. Around a COMMIT or ROLLBACK, it calls `start_ending` instead of `start`.
+    """
+
+    def __init__(self) -> None:
+        self.told: str | None = None
+        """The value that the proxy holds, if known. A connection may have been used before."""
+        self.local: LocalTransaction | None = None
+        self.commits = 0
+        """Grows as the statements of a batch commit, if the driver commits them one by one."""
+        self.is_direct = self.parameter("accede.proxy") != "on"
+        """It reaches the database itself."""
+        self._has_told_xid = False
+        self._reads_can_wait = self.parameter("accede.reads") == "wait"
+        self._told_reads: str | None = "wait"
+
+    @property
+    def question(self) -> str:
+        """Asks what the open local transaction has done."""
+        return _DIRECT_QUESTION if self.is_direct else _QUESTION
+
+    @property
+    def is_standby(self) -> bool:
+        """PostgreSQL reports a promotion only with the result of the next statement."""
+        return self.is_direct and self.parameter("in_hot_standby") == "on"
+
+    def is_pool_reset(self, statement: object) -> bool:
+        """Whether a pool sends this by itself when it takes the connection back."""
+        return False
+
+    def parameter(self, name: str) -> str | None:
+        """What PostgreSQL or the proxy has last reported, without a round trip."""
+        return None
+
+    def unsupported(self, text: str) -> Exception:
+        """The driver's error for a statement that is not supported."""
+        raise NotImplementedError
+
+    def autocommits(self) -> bool:
+        return self.state() is State.IDLE
+
+    def state(self) -> State:
+        raise NotImplementedError
+
+    def is_between_transactions(self) -> bool:
+        """Whether late work may wait here. The running statement may be another task's."""
+        state, local = self.state(), self.local
+        return state is State.IDLE or (state is State.BUSY and local is not None and local.commits)
+
+    def is_lost(self) -> bool:
+        """Whether the driver has noticed a broken connection without telling the application."""
+        return False
+
+    def probe(self) -> object:
+        """Sends `question` between two statements, and returns the answer."""
+        raise NotImplementedError
+
+    async def probe_async(self) -> object:
+        return await asyncio.wrap_future(in_thread(self.probe))
+
+    def setting(self, scope: Scope) -> str:
+        return scope.setting
+
+    def allow_plain_writes(self) -> None:
+        """Lets the local transaction write without an XID, where no statement can ask for that."""
+
+    def must_tell_reads(self, reads: str) -> bool:
+        return self._reads_can_wait and reads != self._told_reads
+
+    def tell(self, setting: str, reads: str) -> Iterator[Query]:
+        if setting != self.told and not self.is_standby:
+            # If the hook is interrupted, the statement may or may not have arrived.
+            self.told = None
+            self._has_told_xid |= setting not in ("", "local")
+            yield Query(f"SET accede.xid = '{setting}'")
+            self.told, self._told_reads = setting, "wait"
+        if self.must_tell_reads(reads):
+            self._told_reads = None
+            yield Query(f"SET accede.reads = '{reads}'")
+            self._told_reads = reads
+
+    def start(self, statement: object) -> Iterator[Query]:
+        scope, state, local = current_scope(), self.state(), self.local
+        if local is None or (state is State.IDLE and not local.is_running):
+            self._end(committed=False)
+            local = self.local = LocalTransaction(self, commits=state is State.IDLE)
+            note_local_transaction(local, lambda it: it._state() is not State.IDLE)
+        # Another task may have learned of the commit, but half of this must not become ordinary.
+        if (inherited := inherited_scope()).successor and local.joined in (inherited.xid, "closed"):
+            scope = inherited
+        local.is_running = True
+        local.statements += 1
+        local.attempts.update(attempts.get())
+        local.only_statement = statement if local.statements == 1 else None
+        # Before the setting is read: a scope that is finishing either sees this or refuses it.
+        if not self.is_direct:
+            local.join(scope)
+        setting = self.setting(scope)
+        # A failed transaction accepts only a rollback, which moves it to no other XID.
+        local.joining = None if state is State.FAILED else setting
+        if local.joined is None:
+            local.joined = setting
+        if state is State.OPEN:
+            yield from local.look_before_attempts()
+        if state is not State.IDLE and setting != self.told:
+            yield from local.look_before_leaving(can_ask=state is State.OPEN)
+        local.found = None
+        yield from self.tell(setting, scope.reads)
+
+    def start_ending(self, commits: bool) -> None:
+        # Unlike the proxy, the database takes a SET back with a rollback, which may restore an XID.
+        if self.is_direct and self._has_told_xid:
+            self.told = None
+        if local := self.local:
+            local.is_running, local.found, local.only_statement = True, None, None
+            local.commits = commits and self.state() is not State.FAILED
+
+    def stop(self, error: BaseException | None) -> None:
+        if error is not None and self.told == "closed" and is_refused_write(error):
+            inherited_scope().note_refusal("write")
+        if not (local := self.local):
+            return
+        state, local.has_just_failed = self.state(), error is not None
+        local.notice_commit()
+        if error is not None:
+            local.note_error(error)
+        elif local.joining is not None:
+            local.joined = local.joining
+        if state is State.IDLE:
+            self._end(committed=error is None and local.commits)
+        elif state is not State.BUSY:
+            local.commits = False
+        local.is_running, local.joining = False, None
+
+    @contextmanager
+    def stopping(self) -> Iterator[None]:
+        try:
+            yield
+        except BaseException as error:
+            self.stop(error)
+            raise
+        self.stop(None)
+
+    def _end(self, committed: bool) -> None:
+        local, self.local = self.local, None
+        if local:
+            local.end(committed)
+
+
+class LocalTransaction(Work):
+    """A connection's transaction, or one statement in autocommit mode."""
+
+    def __init__(self, link: Link, commits: bool) -> None:
+        super().__init__()
+        self._link = link
+        self.commits = commits
+        """If the running statement succeeds and leaves the connection idle, it has committed."""
+        self.has_just_failed = False
+        """Not every driver knows a failed transaction from an open one."""
+        self.statements = 0
+        self.attempts: set[Attempt] = set()
+        """Those that have sent its statements. Its commit may be noticed outside them."""
+        self.only_statement: object = None
+        """Its text, while it consists of a single statement."""
+        self.joined: str | None = None
+        """The setting of the last statement that succeeded."""
+        self._left_with_writes: set[str | None] = set()
+        """Earlier values of `joined` under which this may have written."""
+        self.joining: str | None = None
+        self.found: Found | None = None
+        """The database's answer since the last statement."""
+        self._announced = link.parameter("accede.written")
+
+    def notice_commit(self) -> None:
+        """The proxy announces each commit that has added writes to a global transaction."""
+        announced = self._link.parameter("accede.written") if self._scopes else None
+        if announced and announced != self._announced:
+            self._announced = announced
+            self.note_written(announced.partition(" ")[0])
+
+    def note_written(self, xid: str | None) -> None:
+        for scope in self._scopes_in(xid):
+            scope.has_written = True
+            for attempt in list(self.attempts):
+                attempt.has_written |= attempt.xid == xid
+
+    def note_error(self, error: BaseException) -> None:
+        self.note_failure()
+        if is_conflict(error):
+            for scope in self._scopes_in(self._link.told):
+                scope.has_conflict = True
+        elif self.commits and not is_definite(error) and not is_one_select(self.only_statement):
+            self.note_written(self._link.told)
+
+    def end(self, committed: bool) -> None:
+        self.notice_commit()
+        if committed and not self._link.is_pool_reset(self.only_statement):
+            for scope in self._scopes_in(self.joined):
+                scope.has_conflict = False
+        super().end(committed)
+
+    def problem(self, scope: Scope) -> str | None:
+        state = self._state()
+        if state is State.IDLE:
+            # The hook of a cursor does not see a commit on the driver's own connection.
+            self.notice_commit()
+        if state is State.FAILED:
+            return _FAILED
+        if state is State.BUSY and scope.xid in (self.joined, self.joining):
+            return _RUNNING
+        may_have_written = scope.xid in self._left_with_writes or (
+            self.joined == scope.xid and self.found in (None, Found.WRITES)
+        )
+        if not may_have_written or self.has_ended:
+            return None
+        if state is State.IDLE:
+            return _BROKEN if self._link.is_lost() else None
+        return _OPEN
+
+    def note_loss(self) -> None:
+        """The driver is replacing the session, which would hide that this is still pending."""
+        for scope in list(self._scopes):
+            if self.problem(scope):
+                scope.rollback_reason = scope.rollback_reason or _BROKEN
+
+    def may_hold_locks(self) -> bool:
+        return self._state() is not State.IDLE and self.found is not Found.NOTHING
+
+    def may_have_open_write(self) -> bool:
+        """Under any setting. It blocks while it asks, and takes no answer for a yes."""
+        if self._state() is State.IDLE:
+            return False
+        if self.found is None and self._state() is State.OPEN:
+            with suppress(Exception):
+                self._note(self.statements, self._link.probe())
+        return self.found in (None, Found.WRITES)
+
+    def must_ask(self, scope: Scope) -> bool:
+        return self.joined == scope.xid and self.found is None and self._state() is State.OPEN
+
+    def ask(self, scope: Scope) -> None:
+        with self._asking(scope):
+            self._note(self.statements, self._link.probe())
+
+    async def ask_async(self, scope: Scope) -> None:
+        with self._asking(scope):
+            self._note(self.statements, await self._link.probe_async())
+
+    def look_before_attempts(self) -> Iterator[Query]:
+        """Tells each enclosing `retry` whether a rollback would lose writes from before it."""
+        for attempt in attempts.get():
+            if attempt.began > self.began and self not in attempt.had_written:
+                yield from self._look()
+                attempt.had_written[self] = self.found is Found.WRITES
+
+    def look_before_leaving(self, can_ask: bool) -> Iterator[Query]:
+        """A later answer would not say under which setting the transaction has written."""
+        if self.joined != self._link.told or not self._scopes_in(self.joined):
+            return
+        if can_ask and not self.has_just_failed:
+            yield from self._look()
+        if self.found in (None, Found.WRITES):
+            self._left_with_writes.add(self.joined)
+
+    def _scopes_in(self, xid: str | None) -> list[Scope]:
+        return [scope for scope in list(self._scopes) if scope.xid == xid]
+
+    def _look(self) -> Iterator[Query]:
+        if self.found is None:
+            yield (query := Query(self._link.question))
+            self.found = Found.of(query.value)
+
+    @contextmanager
+    def _asking(self, scope: Scope) -> Iterator[None]:
+        try:
+            yield
+        except Exception:
+            # Without an answer, open work counts as pending. But a broken connection looks idle.
+            if self._state() is State.IDLE and not self.has_committed:
+                scope.rollback_reason = scope.rollback_reason or _BROKEN
+
+    def _note(self, statements_before: int, answer: object) -> None:
+        # Another thread's statement may have made the answer stale.
+        if self.statements == statements_before:
+            self.found = Found.of(answer)
+
+    def _state(self) -> State:
+        if self.has_ended:
+            return State.IDLE
+        return State.BUSY if self.is_running else self._link.state()
+
+
+links: WeakKeyDictionary[Any, Link] = WeakKeyDictionary()
+"""The hooked connections, by the driver's own object, which all pools and ORMs above it share."""
+
+
+def link_of(driver: object) -> Link | None:
+    # Not `links.get`: the connections of other drivers may not allow a weak reference.
+    return links[driver] if driver in links else None  # noqa: SIM401
+
+
+def is_proxied(driver: object) -> bool:
+    """Whether a connection is hooked, and not known to reach the database itself."""
+    link = link_of(driver)
+    return link is not None and not link.is_direct

@@ -1,0 +1,1 @@
+"""The pool gate, and its hooks for the drivers' pools."""

@@ -1,0 +1,1 @@
+"""The drivers for PostgreSQL. The public `psycopg` and `asyncpg` hook their own connections."""

@@ -1,0 +1,1 @@
+"""SQLAlchemy's sessions and connections, on any server."""

@@ -1,0 +1,1 @@
+"""Begins and ends transactions, with retries, idempotency keys, outcome hooks and named locks."""
