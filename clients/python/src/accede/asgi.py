@@ -8,7 +8,7 @@ from typing import Any
 
 from ._calls.headers import REFUSAL_TYPE, WRITTEN, read_headers
 from ._calls.permits import ask_permit_async, is_served_further_out
-from ._calls.response import HeldResponse, ResponseAbortedError, refusal_headers
+from ._calls.response import BufferedResponse, ResponseAbortedError, refusal_headers
 from ._context.checks import or_level
 from ._context.scope import Hooks, Scope, current_scope, entered
 from ._context.worker_threads import note_thread_limiter
@@ -82,8 +82,8 @@ class _OrdinaryExchange:
     """One request without an XID, whose own transaction may end after its response is produced."""
 
     def __init__(self, scope: Scope, send: _Send) -> None:
-        self._response, self._send = HeldResponse(scope), send
-        self._held: deque[Any] = deque()
+        self._response, self._send = BufferedResponse(scope), send
+        self._buffered: deque[Any] = deque()
         self._undecided: set[Hooks] = set()
         scope.undecided = self._undecided
         self._awaited: list[Hooks] = []
@@ -92,7 +92,7 @@ class _OrdinaryExchange:
 
     async def run(self, app: Callable[[_Send], Awaitable[None]]) -> None:
         try:
-            await app(self._hold)
+            await app(self._buffer)
         except Exception:
             if not any(map(_has_failed, self._awaited)):
                 await self._flush()
@@ -104,36 +104,36 @@ class _OrdinaryExchange:
             )
         await self._flush()
 
-    async def _hold(self, message: Any) -> None:
+    async def _buffer(self, message: Any) -> None:
         if self._undecided and message["type"] == "http.response.start" and message["status"] < 400:
             self._awaited, self._enclosing = list(self._undecided), current_scope().hooks
         if not self._awaited:
             await self._send(message)
             return
         response = self._response
-        self._held.append(_follow(response, message))
+        self._buffered.append(_follow(response, message))
         response.is_released |= response.is_due
         if response.is_released and not response.is_complete:
             await self._flush()
 
     async def _flush(self) -> None:
-        while self._held:
-            await self._send(self._held.popleft())
+        while self._buffered:
+            await self._send(self._buffered.popleft())
 
 
 class _Exchange:
     """One request under an XID."""
 
     def __init__(self, scope: Scope, send: _Send) -> None:
-        self._response, self._send = HeldResponse(scope), send
-        self._held: deque[Any] = deque()
+        self._response, self._send = BufferedResponse(scope), send
+        self._buffered: deque[Any] = deque()
         self._refusal: str | None = None
         self._has_caller_left = False
 
     async def run(self, app: Callable[[_Send], Awaitable[None]]) -> None:
         response = self._response
         try:
-            await app(self._hold)
+            await app(self._buffer)
             if self._refusal is None:
                 if not response.is_started:
                     # That is what the server sends instead.
@@ -164,7 +164,7 @@ class _Exchange:
             await _refuse(self._send, 500, "Internal Server Error", *self._own_headers())
         await self._release(refusal)
 
-    async def _hold(self, message: Any) -> None:
+    async def _buffer(self, message: Any) -> None:
         response = self._response
         if self._refusal is not None:
             raise ResponseAbortedError(self._refusal)
@@ -172,14 +172,14 @@ class _Exchange:
         if not response.is_started:
             await self._send(message)
             return
-        self._held.append(message)
+        self._buffered.append(message)
 
         if response.is_due:
             await self._release(await response.finish_async(wait=False))
             if self._refusal is not None:
                 raise ResponseAbortedError(self._refusal)
         elif not response.is_released:
-            if response.is_complete or len(self._held) == 1:
+            if response.is_complete or len(self._buffered) == 1:
                 await response.note_produced_async()
         elif not response.is_complete:
             await self._release(None)
@@ -190,16 +190,16 @@ class _Exchange:
     async def _release(self, refusal: str | None) -> None:
         if refusal is not None and self._response.is_released:
             raise ResponseAbortedError(refusal)
-        if self._held and not self._response.is_released:
-            kept = [it for it in self._held[0]["headers"] if it[0].lower() != WRITTEN.encode()]
-            self._held[0]["headers"] = kept + self._own_headers()
+        if self._buffered and not self._response.is_released:
+            kept = [it for it in self._buffered[0]["headers"] if it[0].lower() != WRITTEN.encode()]
+            self._buffered[0]["headers"] = kept + self._own_headers()
         self._response.is_released = self._response.scope.is_finished = True
         if refusal is not None:
             self._refusal = refusal
             await _refuse(self._send, 424, refusal, *self._own_headers())
             return
-        while self._held:
-            message = self._held.popleft()
+        while self._buffered:
+            message = self._buffered.popleft()
             try:
                 await self._send(message)
             except OSError:
@@ -215,7 +215,7 @@ def _has_failed(transaction: Hooks) -> bool:
     return transaction.is_ending and transaction.outcome is not Outcome.COMMITTED
 
 
-def _follow(response: HeldResponse, message: Any) -> Any:
+def _follow(response: BufferedResponse, message: Any) -> Any:
     """Tells the response about a message, and returns a copy that can be held."""
     if message["type"] == "http.response.start":
         headers = list(message.get("headers", ()))

@@ -6,10 +6,10 @@ from collections.abc import Callable, Iterable, Iterator
 from contextlib import ExitStack, suppress
 from typing import Any
 
-from ._calls.body import HeldBody
+from ._calls.body import BufferedBody
 from ._calls.headers import REFUSAL_TYPE, WRITTEN, read_environ
 from ._calls.permits import ask_permit, is_served_further_out
-from ._calls.response import HeldResponse, ResponseAbortedError, refusal_headers
+from ._calls.response import BufferedResponse, ResponseAbortedError, refusal_headers
 from ._context.checks import or_level
 from ._context.scope import Resumable, Scope, log
 from ._errors import InvalidXidError
@@ -88,8 +88,8 @@ class _Exchange:
     def __init__(self, scope: Scope, start_response: Callable[..., Any]) -> None:
         scope.ends_synchronously = True
         self._start_response, self._steps = start_response, Resumable(scope)
-        self._response = HeldResponse(scope)
-        self._held = HeldBody(self._response)
+        self._response = BufferedResponse(scope)
+        self._buffered = BufferedBody(self._response)
         self._body = _Body((), self._steps, scope)
         self._head: tuple[str, Any] | None = None
         self._refusal: str | None = None
@@ -112,7 +112,7 @@ class _Exchange:
         return self._replace("424 Failed Dependency", self._refusal)
 
     def __iter__(self) -> Iterator[bytes]:
-        return self._held.stream(self._rest)
+        return self._buffered.stream(self._rest)
 
     def close(self) -> None:
         self._body.close()
@@ -143,11 +143,11 @@ class _Exchange:
         self._body = _Body(body, self._steps, self._response.scope)
         self._rest = self._until_closed()
         result: Iterable[bytes] = self
-        if type(body) is environ.get("wsgi.file_wrapper") and not self._held.chunks:
+        if type(body) is environ.get("wsgi.file_wrapper") and not self._buffered.chunks:
             result = body
             self._response.scope.end()
-        elif self._held.read(self._rest):
-            result = self._held.chunks
+        elif self._buffered.read(self._rest):
+            result = self._buffered.chunks
         if not self._response.is_released:
             self._release()
         return result
@@ -160,19 +160,19 @@ class _Exchange:
     def _hold_head(self, status: str, headers: Any, exc_info: Any = None) -> Callable[..., None]:
         if self._response.is_released:
             self._start_response(status, headers, exc_info)
-        self._held.chunks.clear()
+        self._buffered.chunks.clear()
         self._head = status, headers
         self._response.start(int(status[:3]), headers)
         self._response.note_produced()
         return self._write
 
     def _write(self, chunk: bytes) -> None:
-        self._held.add(chunk)
+        self._buffered.add(chunk)
         if self._response.is_due:
             self._release()
         if self._refusal is not None:
             raise ResponseAbortedError(self._refusal)
-        for released in self._held.take():
+        for released in self._buffered.take():
             self._write_through(released)
 
     def _release(self) -> None:

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Iterator
 
-from .response import HeldResponse, ResponseAbortedError
+from .response import BufferedResponse, ResponseAbortedError
 
 
-class HeldBody:
+class BufferedBody:
     """`read` takes chunks until the response is due or the body ends. `stream` gives them all."""
 
-    def __init__(self, response: HeldResponse) -> None:
+    def __init__(self, response: BufferedResponse) -> None:
         self._response = response
         self.chunks: list[bytes] = []
 

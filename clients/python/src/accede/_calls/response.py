@@ -17,7 +17,7 @@ from .._coordinator.member import CallError
 from .._errors import AccedeError, BeginError
 from .headers import ROLLBACK_ONLY, WRITTEN, confirmation
 
-_MAX_HELD_BYTES = 1 << 20
+_MAX_BUFFERED_BYTES = 1 << 20
 _MAX_WAIT_SECONDS = 30
 # Nothing tells whether a task will still end an idle local transaction.
 _MAX_IDLE_SECONDS = 1
@@ -37,7 +37,7 @@ class Verdict:
         self.scope = scope
         self.is_marked = False
         """The response, whether kept or replaced, must tell the caller to roll back."""
-        self._promised: set[Work] = set()
+        self._open_at_response: set[Work] = set()
         self._failure: str | None = None
         self._is_server_error = self._has_tried_rollback = False
 
@@ -61,12 +61,12 @@ class Verdict:
         """The response may rely on what is pending now, so all of that must commit."""
         if self.is_success:
             ask(self.scope)
-            self._promised.update(pending(self.scope))
+            self._open_at_response.update(pending(self.scope))
 
     async def note_produced_async(self) -> None:
         if self.is_success:
             await ask_async(self.scope)
-            self._promised.update(pending(self.scope))
+            self._open_at_response.update(pending(self.scope))
 
     def finish(self) -> str | None:
         """Finishes the scope, and returns the refusal, if any."""
@@ -129,7 +129,7 @@ class Verdict:
         for pause in pauses(0.002, 0.1):
             await ask_async(scope)
             works, now = pending(scope, at_end=True), time.monotonic()
-            self._promised.update(works if self.is_success else ())
+            self._open_at_response.update(works if self.is_success else ())
             if scope.rollback_reason or not works:
                 return
             last_active = max(
@@ -146,7 +146,7 @@ class Verdict:
         if (
             reason is None
             and self.is_success
-            and not all(it.has_committed for it in self._promised)
+            and not all(it.has_committed for it in self._open_at_response)
         ):
             reason = _LOST
         if reason is None:
@@ -202,7 +202,7 @@ class Verdict:
         return text.encode(errors="replace").decode()
 
 
-class HeldResponse(Verdict):
+class BufferedResponse(Verdict):
     """Follows an HTTP response that the middleware holds back.
 
     The middleware calls `start`, then `add` for each chunk. When `is_due`, it finishes the scope
@@ -244,7 +244,7 @@ class HeldResponse(Verdict):
 
     @property
     def is_due(self) -> bool:
-        is_stream = self._is_event_stream or self._size > _MAX_HELD_BYTES
+        is_stream = self._is_event_stream or self._size > _MAX_BUFFERED_BYTES
         return is_stream and not self.is_complete and not self.is_released
 
     @property
@@ -259,7 +259,7 @@ def refusal_headers(scope: Scope) -> list[tuple[str, str]]:
 
 def may_start_early(headers: Mapping[str, str]) -> bool:
     """Whether a called service may have released this response before it was done."""
-    return _is_event_stream(headers) or _length(headers) > _MAX_HELD_BYTES
+    return _is_event_stream(headers) or _length(headers) > _MAX_BUFFERED_BYTES
 
 
 def _is_event_stream(headers: Mapping[str, str]) -> bool:

@@ -12,10 +12,10 @@ from django.conf import settings
 from django.core.exceptions import ImproperlyConfigured
 from django.http import HttpRequest, HttpResponse, HttpResponseBadRequest
 
-from .._calls.body import HeldBody
+from .._calls.body import BufferedBody
 from .._calls.headers import REFUSAL_TYPE, read_environ
 from .._calls.permits import ask_permit, ask_permit_async, is_served_further_out
-from .._calls.response import HeldResponse, Verdict, refusal_headers
+from .._calls.response import BufferedResponse, Verdict, refusal_headers
 from .._context.checks import has_level
 from .._context.scope import Resumable, Scope
 from .._errors import InvalidXidError
@@ -100,13 +100,13 @@ class _Exchange:
     """
 
     def __init__(self, scope: Scope, response: Any) -> None:
-        self._response, self._held = response, HeldResponse(scope)
-        self._body = HeldBody(self._held)
-        self._held.start(response.status_code, response.items())
+        self._response, self._buffered = response, BufferedResponse(scope)
+        self._body = BufferedBody(self._buffered)
+        self._buffered.start(response.status_code, response.items())
 
     def hold(self, is_asgi: bool) -> None:
         if not _has_code_in_body(self._response):
-            self._apply(self._held.finish())
+            self._apply(self._buffered.finish())
         elif not self._response.is_async:
             self._hold_body(self._response.streaming_content)
         elif is_asgi:
@@ -117,7 +117,7 @@ class _Exchange:
 
     async def hold_async(self) -> None:
         if not _has_code_in_body(self._response):
-            self._apply(await self._held.finish_async(wait=True))
+            self._apply(await self._buffered.finish_async(wait=True))
         elif self._response.is_async:
             await self._hold_async_body(self._response.streaming_content)
         else:
@@ -125,34 +125,34 @@ class _Exchange:
 
     def _hold_body(self, content: Iterator[bytes]) -> None:
         try:
-            self._held.note_produced()
+            self._buffered.note_produced()
             self._body.read(content)
         except Exception as error:
             self._fail(error)
             return
         self._response.streaming_content = self._body.stream(content)
-        self._apply(self._held.finish())
+        self._apply(self._buffered.finish())
 
     async def _hold_async_body(self, content: AsyncIterator[bytes]) -> None:
         try:
-            await self._held.note_produced_async()
+            await self._buffered.note_produced_async()
             has_ended = await self._body.read_async(content)
         except Exception as error:
             self._fail(error)
             return
         self._response.streaming_content = self._body.stream_async(content)
-        self._apply(await self._held.finish_async(wait=has_ended))
+        self._apply(await self._buffered.finish_async(wait=has_ended))
 
     def _fail(self, error: Exception) -> None:
-        if not self._held.is_success:
+        if not self._buffered.is_success:
             raise error
-        self._apply(self._held.fail(error))
+        self._apply(self._buffered.fail(error))
 
     def _apply(self, refusal: str | None) -> None:
-        self._held.is_released, response = True, self._response
+        self._buffered.is_released, response = True, self._response
         if refusal is not None:
             self._replace(refusal)
-        for name, value in self._held.own_headers:
+        for name, value in self._buffered.own_headers:
             response[name] = value
 
     def _replace(self, refusal: str) -> None:

@@ -17,7 +17,7 @@ from .._calls.response import Verdict, refusal_headers
 from .._context.checks import or_level
 from .._context.scope import Resumable, Scope, inherited_scope
 from .._errors import InvalidXidError
-from ._status import HeldStatus
+from ._status import BufferedStatus
 
 # Health checks and reflection belong to no transaction, even on a strict server.
 _INFRASTRUCTURE = ("/grpc.health.", "/grpc.reflection.")
@@ -180,7 +180,7 @@ class _Ending(Verdict):
 
     def __init__(self, scope: Scope, context: Any) -> None:
         super().__init__(scope)
-        self.status = HeldStatus(context, confirmation(scope))
+        self.status = BufferedStatus(context, confirmation(scope))
         self._error: Exception | None = None
 
     def __enter__(self) -> None:

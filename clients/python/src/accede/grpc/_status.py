@@ -11,7 +11,7 @@ from grpc import aio
 from .._calls.headers import WRITTEN
 
 
-class HeldStatus:
+class BufferedStatus:
     """Stands in for a handler's context. The `abort` of grpc.aio would send the status at once.
 
     It also remembers what it is told, because the context that grpc.aio gives to a synchronous
