@@ -138,7 +138,7 @@ fn code_in_the_tutorial_and_the_readme_matches_the_example_services() {
         ("agent", parts(wallet, &[agent, layer])),
     ] {
         assert_generated("docs/getting-started.md", name, &code, TEST_ARGS);
-        if name != "pay" {
+        if name == "book" {
             assert_generated("README.md", name, &code, TEST_ARGS);
         }
     }

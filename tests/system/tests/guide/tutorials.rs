@@ -173,10 +173,10 @@ fn the_tutorials_quote_the_starter_projects() -> Result<()> {
 }
 
 #[test]
-fn the_readme_quotes_the_checkout_in_python() -> Result<()> {
+fn the_readme_quotes_the_starter_project_in_python() -> Result<()> {
     check_quotes(
         "README.md",
         "python",
-        "examples/checkout/python/checkout.py",
+        "coordinator/cli/examples/python/booking.py",
     )
 }
