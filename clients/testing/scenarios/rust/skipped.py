@@ -66,5 +66,7 @@ NEEDS_THE_LEVEL = {
     "failed calls: at the level retry does not repeat a committed write",
     "actions: retry does not repeat an action",
     "actions: an action in a called service follows the decision",
+    "actions: input or result beyond its limit rolls back",
     "keys: a rollback frees the key",
+    "repeated calls: a failed attempt without a write may be repeated",
 }
