@@ -5,7 +5,7 @@ use accede_rm_agent::{Error, FencedTransaction, tcc};
 struct Accounts;
 
 impl Accounts {
-    #[tcc(resource = "account.freeze", confirm = settle, cancel = release)]
+    #[tcc(resource = "account.freeze", confirm = settle, cancel = unfreeze)]
     async fn freeze(&self, tx: &mut FencedTransaction, args: u32) -> Result<(), Error> {
         Ok(())
     }

@@ -9,7 +9,7 @@ use accede_rm_agent::{
 struct Accounts;
 
 impl Accounts {
-    #[three_phase(resource = "account.pay", do_commit = settle, abort = release)]
+    #[three_phase(resource = "account.pay", do_commit = settle, abort = unfreeze)]
     async fn promise(&self, tx: &mut FencedTransaction, args: u32) -> Result<(), Error> {
         Ok(())
     }
