@@ -7,9 +7,12 @@ use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 
 /// Maximum number of polls of a future before its agent crashes. A try takes about ten.
 pub(crate) const MAX_POLLS: usize = 14;
-/// One in this many cases starts with [`Delivery::DiesAtEachStep`]. Random crashes could all miss
-/// the few points between a handler's work and the commit.
-const SWEEP_EVERY: u64 = 8;
+
+/// Whether the first transaction of this case is crashed at each await point in turn. Random
+/// crashes could all miss the few points between a handler's work and the commit.
+pub(crate) fn sweeps(seed: u64) -> bool {
+    seed % 8 == 1
+}
 
 /// The fault that is injected into phase one: the try of a TCC action, or a 3PC vote.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -68,7 +71,7 @@ impl Case {
         for script in &mut scripts {
             script.times_out_after_pre_commit = random.random_bool(0.3);
         }
-        if seed % SWEEP_EVERY == 1 {
+        if sweeps(seed) {
             scripts[0].deliveries.insert(0, Delivery::DiesAtEachStep);
         }
         Self { scripts, reversed }

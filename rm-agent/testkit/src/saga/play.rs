@@ -14,7 +14,9 @@ use super::{
     script::{Delivery, Disruption, EventGenerator, Script},
 };
 use crate::{
+    play::die_at_each_step,
     report::{Call, Rule},
+    script::sweeps,
     trial::Trial,
 };
 
@@ -32,6 +34,8 @@ pub(super) struct CaseRunner<'a> {
     trial: &'a Trial<Steps>,
     plans: &'a Plans,
     generator: EventGenerator,
+    /// Each order of the first saga is crashed at every await point in turn.
+    sweeps: bool,
     sagas: Vec<RunningSaga>,
     due: Vec<DueOrder>,
     /// A call is in flight, so the state cannot be checked.
@@ -49,6 +53,7 @@ impl<'a> CaseRunner<'a> {
             trial,
             plans,
             generator: EventGenerator::new(seed),
+            sweeps: sweeps(seed),
             sagas: Vec::new(),
             due: Vec::new(),
             in_flight: false,
@@ -189,6 +194,9 @@ impl<'a> CaseRunner<'a> {
                 return self.disrupt(due, disruption).await;
             }
         }
+        if self.sweeps && due.saga == 0 {
+            self.sweep(&due).await;
+        }
         for delivery in self.generator.deliveries(due.runs()) {
             self.deliver(&due, delivery).await?;
             if let Delivery::TimesOut(_) = delivery {
@@ -232,6 +240,16 @@ impl<'a> CaseRunner<'a> {
     async fn retry_until_done(&mut self, due: &DueOrder) -> Result<Ended, Rule> {
         self.mark_started(due);
         attempts(self.participant(due), due).await
+    }
+
+    /// Crashes one participant after another, each one poll later, until the order is carried out.
+    async fn sweep(&mut self, due: &DueOrder) {
+        let participant = self.participant(due);
+        self.mark_started(due);
+        let last = die_at_each_step(|| participant.execute(&due.order), drop).await;
+        let call = due.call();
+        let text = format!("{call}: its participants die after polls 1 to {last}");
+        self.story.push(text);
     }
 
     async fn deliver(&mut self, due: &DueOrder, delivery: Delivery) -> Result<(), Rule> {

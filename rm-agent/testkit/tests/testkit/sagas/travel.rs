@@ -11,7 +11,8 @@ pub(crate) enum Fault {
     Forgets,
     /// The flight is booked outside of the step's local transaction.
     BooksOutside,
-    /// The flight is canceled outside the compensation's local transaction.
+    /// The flight is canceled outside the compensation's local transaction, after more await points
+    /// than a random crash reaches.
     CancelsOutside,
     /// The hotel's compensation fails permanently.
     Refuses,
@@ -87,7 +88,12 @@ macro_rules! travel {
                     .bind(seats.unwrap_or(step.input.seats))
                     .bind("flight");
                 match self.fault {
-                    Fault::CancelsOutside => give.execute(&self.pool).await?,
+                    Fault::CancelsOutside => {
+                        for _ in 0..20 {
+                            tokio::task::yield_now().await;
+                        }
+                        give.execute(&self.pool).await?
+                    }
                     _ => give.execute(&mut *tx).await?,
                 };
                 Ok(())
