@@ -1,4 +1,5 @@
 """The coordinator's client, and the code that asks it for a transaction's decision."""
 
-# The pickles of earlier releases look for it here.
+# Pickles look for these here.
+from .client import Coordinator as Coordinator
 from .client import Outcome as Outcome
