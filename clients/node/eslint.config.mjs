@@ -9,10 +9,13 @@ const TOP_FILES = ["index", "testing", "coordinator", "actions"];
 
 function importRules(folder, position) {
   const forbidden = [
-    ...FOLDERS.slice(position + 1).map((later) => `${later}/`),
-    ...TOP_FILES.map((file) => `${file}\\.js$`),
+    ...FOLDERS.slice(position + 1).map((later) => `\\.\\./${later}/`),
+    ...TOP_FILES.map((file) => `\\.\\./${file}(\\.js)?$`),
+    // These lead to the index too.
+    "\\.\\./?$",
+    "^accede(/|$)",
   ];
-  const regex = `\\.\\./(${forbidden.join("|")})`;
+  const regex = forbidden.join("|");
   const message =
     `A folder imports only those before it: ${FOLDERS.join(", ")}. ` +
     "Move the definition to an earlier folder, or pass it in.";

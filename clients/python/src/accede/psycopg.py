@@ -15,7 +15,7 @@ from psycopg.sql import Composed
 from ._databases.bypass import Guard, guard_for
 from ._databases.connection import LIBPQ_STATES, Link, State, links
 from ._databases.pools.psycopg import add_gate
-from ._databases.postgres.psycopg_late_work import delay_late_statements
+from ._databases.postgresql.psycopg_late_work import delay_late_statements
 from ._databases.registry import note_connection, note_database
 
 __all__ = ["install"]

@@ -21,7 +21,7 @@ from ._databases.batches import batch, note_partial_batch
 from ._databases.connection import State, link_of
 from ._databases.drivers import hook
 from ._databases.pools.sqlalchemy import add_gate
-from ._databases.postgres.dbapi import DbApiLink, ending, hook_all_cursors
+from ._databases.postgresql.dbapi import DbApiLink, ending, hook_all_cursors
 from ._databases.registry import note_database
 from ._databases.sql import MYSQL
 from ._databases.sqlalchemy.sessions import watch_sessions

@@ -7,7 +7,7 @@ from typing import Any
 from .connection import Link, links
 from .errors import mysql_package
 from .mysql import drivers as mysql_drivers
-from .postgres import dbapi
+from .postgresql import dbapi
 
 
 def hook(driver: Any) -> Link:

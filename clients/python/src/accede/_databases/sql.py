@@ -19,9 +19,9 @@ _MISSING_TABLE = ("42P01", 1146)
 _ADAPTERS = {
     "sqlalchemy": ".sqlalchemy.sql",
     "django": "..django._sql",
-    "psycopg": ".postgres.psycopg_sql",
-    "psycopg_pool": ".postgres.psycopg_sql",
-    "asyncpg": ".postgres.asyncpg_sql",
+    "psycopg": ".postgresql.psycopg_sql",
+    "psycopg_pool": ".postgresql.psycopg_sql",
+    "asyncpg": ".postgresql.asyncpg_sql",
     **dict.fromkeys(MYSQL_PACKAGES, ".mysql.sql"),
 }
 

@@ -23,7 +23,7 @@ from .._databases.drivers import hook
 from .._databases.errors import mysql_package
 from .._databases.mysql.drivers import hook_and_ask
 from .._databases.pools.psycopg import add_gate
-from .._databases.postgres.dbapi import ending, hook_all_cursors
+from .._databases.postgresql.dbapi import ending, hook_all_cursors
 from .._databases.registry import discoveries, note_connection, note_database
 from .._transactions.blocks import local
 from .._transactions.hook import thread_cleanups
