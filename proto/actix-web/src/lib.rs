@@ -16,7 +16,7 @@
 use std::{
     future::{Ready, ready},
     pin::Pin,
-    rc::Rc,
+    sync::Arc,
     task::{Context, Poll},
 };
 
@@ -86,7 +86,7 @@ where
 
     fn new_transform(&self, inner: S) -> Self::Future {
         let without_xid = self.without_xid;
-        let inner = Rc::new(inner);
+        let inner = Arc::new(inner);
         ready(Ok(IncomingXidService { inner, without_xid }))
     }
 }
@@ -94,7 +94,8 @@ where
 /// A service that [`IncomingXid`] has wrapped.
 #[derive(Debug)]
 pub struct IncomingXidService<S> {
-    inner: Rc<S>,
+    // Not an `Rc`, so that this is `Send` and `Sync` if the inner service is both.
+    inner: Arc<S>,
     without_xid: WithoutXid,
 }
 
@@ -115,7 +116,7 @@ where
             Ok(admitted) => admitted,
             Err(refusal) => return Box::pin(ready(Ok(request.into_response(refuse(&refusal))))),
         };
-        let (inner, permission) = (Rc::clone(&self.inner), admitted.permission());
+        let (inner, permission) = (Arc::clone(&self.inner), admitted.permission());
         Box::pin(async move {
             let may_run = OptionFuture::from(permission).await != Some(false);
             let response = match may_run {

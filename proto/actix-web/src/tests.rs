@@ -117,3 +117,9 @@ fn requests_run_in_their_transactions_or_are_refused() -> io::Result<()> {
         Ok(())
     })
 }
+
+#[test]
+fn wrapping_keeps_a_service_send_and_sync() {
+    fn assert_send_and_sync<T: Send + Sync>() {}
+    assert_send_and_sync::<IncomingXidService<()>>();
+}
