@@ -6,6 +6,8 @@
 
 #[cfg(any(test, feature = "testkit"))]
 pub(crate) use limited::polled;
+#[cfg(feature = "testkit")]
+pub(crate) use limited::until_handler_returns;
 
 /// A point between two steps at which the future may be dropped. Costs nothing outside [`polled`].
 #[cfg(any(test, feature = "testkit"))]
@@ -21,6 +23,13 @@ pub(crate) fn cancel_point() -> std::future::Ready<()> {
     std::future::ready(())
 }
 
+/// The cancellation point between a handler's work and the local commit.
+pub(crate) fn handler_returned() -> impl Future<Output = ()> {
+    #[cfg(feature = "testkit")]
+    limited::HANDLER_RETURNED.set(true);
+    cancel_point()
+}
+
 #[cfg(any(test, feature = "testkit"))]
 mod limited {
     use std::{
@@ -34,6 +43,9 @@ mod limited {
         /// Whether this thread is polling a future inside [`polled`], where cancellation points
         /// yield.
         pub(super) static LIMITED: Cell<bool> = const { Cell::new(false) };
+        /// Whether a handler has returned during the current poll.
+        #[cfg(feature = "testkit")]
+        pub(super) static HANDLER_RETURNED: Cell<bool> = const { Cell::new(false) };
     }
 
     /// Gives up on a future after it was polled `left` times.
@@ -65,6 +77,20 @@ mod limited {
             future,
             left: times,
         }
+        .await
+    }
+
+    /// Gives up on a future as soon as a handler has returned in it. Use it inside [`polled`].
+    #[cfg(feature = "testkit")]
+    pub(crate) async fn until_handler_returns<F: Future>(future: F) -> Option<F::Output> {
+        let mut future = pin!(future);
+        std::future::poll_fn(|context| {
+            HANDLER_RETURNED.set(false);
+            match future.as_mut().poll(context) {
+                Poll::Pending if HANDLER_RETURNED.get() => Poll::Ready(None),
+                output => output.map(Some),
+            }
+        })
         .await
     }
 }

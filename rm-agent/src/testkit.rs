@@ -326,6 +326,12 @@ pub async fn polled<F: Future>(times: usize, future: F) -> Option<F::Output> {
     crate::cancel_points::polled(times, future).await
 }
 
+/// Inside [`polled`], returns `None` as soon as a handler has returned in this future, which is
+/// before the handler's local transaction commits.
+pub async fn until_handler_returns<F: Future>(future: F) -> Option<F::Output> {
+    crate::cancel_points::until_handler_returns(future).await
+}
+
 fn to_kit_error(error: PhaseTwoError) -> Trouble {
     match error {
         PhaseTwoError::Stuck { reason, .. } => Trouble::Stuck(reason),

@@ -30,7 +30,7 @@ pub(crate) use fenced::HasFences;
 
 use crate::{
     agent::{Finish, Pools},
-    cancel_points::cancel_point,
+    cancel_points::{cancel_point, handler_returned},
     error::Error,
     registrar::{Registrar, Registration},
     store::{
@@ -372,7 +372,7 @@ pub(crate) async fn catch_panic<T>(
     // Catching the panic is safe: the local transaction is rolled back, so the handler's partial
     // work is never seen.
     let ended = std::panic::AssertUnwindSafe(work).catch_unwind().await;
-    cancel_point().await;
+    handler_returned().await;
     match ended {
         Ok(result) => result,
         Err(panic) => {

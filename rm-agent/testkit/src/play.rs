@@ -6,7 +6,7 @@ use accede_core::{Action, Decision, Order};
 use accede_proto::Xid;
 use accede_rm_agent::{
     Error,
-    testkit::{Callable, Done, End, Participant, Trouble, polled},
+    testkit::{Callable, Done, End, Participant, Trouble, polled, until_handler_returns},
 };
 use futures_util::future::join;
 
@@ -193,10 +193,21 @@ pub(crate) async fn die_at_each_step<F: Future>(
     work: impl Fn() -> F,
     crash: impl Fn(Pin<Box<F>>),
 ) -> usize {
+    // The number of polls varies, for example if an attempt opens a connection. So counting alone
+    // could skip the point that matters most, between the handler's work and the commit.
+    let mut has_died_after_handler = false;
     for step in 1..=SWEEP_STEPS {
         let mut attempt = Box::pin(work());
-        if polled(step, attempt.as_mut()).await.is_some() {
-            return step;
+        let limited = async {
+            match has_died_after_handler {
+                true => Some(attempt.as_mut().await),
+                false => until_handler_returns(attempt.as_mut()).await,
+            }
+        };
+        match polled(step, limited).await.map(|ended| ended.is_some()) {
+            Some(true) => return step,
+            Some(false) => has_died_after_handler = true,
+            None => {}
         }
         crash(attempt);
     }
