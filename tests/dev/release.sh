@@ -52,8 +52,8 @@ released_examples_work() {
     unpack "$last_release" "$tree"
     rm -r "$tree"/clients/{python,node,go,java}
     git archive "$(working_tree)" clients/{python,node,go,java} | tar --extract --directory "$tree"
-    # That build script checksums the package's private files to skip a rebuild, and expects them all in one folder.
-    sed -i '/^digest=/s|src/\*|src/*.ts|' "$tree/examples/checkout/node/build"
+    # These scripts checksum the Node.js package's private files to skip a rebuild, and expect them all in one folder.
+    sed -i 's|,src/\*}|,src/*.ts}|' "$tree"/examples/{checkout/node,shop/polyglot/stock}/build
     "$tree/examples/checkout/run"
     # That shop was written without the safety level.
     ACCEDE_SAFETY=0 polyglot_source=$tree/examples/shop/polyglot demo_passes --polyglot --mode at
