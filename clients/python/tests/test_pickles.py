@@ -1,7 +1,10 @@
+import pickle
 import subprocess
 import sys
 
 import pytest
+
+import accede
 
 
 @pytest.mark.parametrize(
@@ -26,3 +29,7 @@ def test_pickles_name_a_class_as_earlier_releases_do(module, name):
     reference = f"caccede.{module}\n{name}\n".encode()
     again = subprocess.check_output([sys.executable, "-c", program], input=reference + b".")
     assert again.startswith(reference)
+
+
+def test_an_errors_pickle_names_the_module_that_earlier_releases_have():
+    assert b"caccede._errors\nBeginError\n" in pickle.dumps(accede.BeginError(), protocol=0)
