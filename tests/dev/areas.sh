@@ -217,6 +217,7 @@ area_packages() {
     # Go costs the least, because the first step has compiled its dependencies.
     client_run testing/released "$last_release" go
     for language in java node python; do slow client_run testing/released "$last_release" "$language"; done
+    for language in go java node python; do slow client_run testing/released c7f6c48f "$language"; done
     rust_scenarios alone
     version='that slip without the level' rust_scenarios alone --checks warn --only ^slips:
     version='without the level' slow rust_scenarios alone --checks warn --only '^(?!slips:)'

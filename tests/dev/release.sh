@@ -1,7 +1,7 @@
 # shellcheck shell=bash
 # The steps of the area "release": packages, other platforms, and the promises to users of a release. Sourced by ./dev.
 
-releases=(30e0147 9a19cc0 74c5d9c8 f6d5d474 c7f6c48f)
+releases=(30e0147 9a19cc0 74c5d9c8 f6d5d474 c7f6c48f 892e7a53)
 last_release=${releases[-1]}
 released=$target/released
 # A filter for `crates`, which leaves out those that only the binary uses.
@@ -52,8 +52,6 @@ released_examples_work() {
     unpack "$last_release" "$tree"
     rm -r "$tree"/clients/{python,node,go,java}
     git archive "$(working_tree)" clients/{python,node,go,java} | tar --extract --directory "$tree"
-    # These scripts checksum the Node.js package's private files to skip a rebuild, and expect them all in one folder.
-    sed -i 's|,src/\*}|,src/*.ts}|' "$tree"/examples/{checkout/node,shop/polyglot/stock}/build
     "$tree/examples/checkout/run"
     # That shop was written without the safety level.
     ACCEDE_SAFETY=0 polyglot_source=$tree/examples/shop/polyglot demo_passes --polyglot --mode at
