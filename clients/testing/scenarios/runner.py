@@ -91,8 +91,7 @@ def main() -> None:
     parser.add_argument(
         "--checks",
         choices=["level", "all", "warn"],
-        # A release's scenarios expect what they got then.
-        default="all" if "ACCEDE_TEST_DIFFERENCES" in os.environ else "level",
+        default=os.environ.get("ACCEDE_TEST_CHECKS", "level"),
         help="ACCEDE_SAFETY=1, or else the value of ACCEDE_CHECKS",
     )
     parser.add_argument("--rush", action="store_true", help="send 100 orders to two replicas")
