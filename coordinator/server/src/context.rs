@@ -45,6 +45,7 @@ use crate::{
         metrics::{History, MessageReading, Metrics, Reading, StoreReading},
         traces::Exporter,
     },
+    victims::DeadlockVictims,
     waits::LockWaits,
     wire::{
         convert::{self, Checked},
@@ -98,6 +99,7 @@ pub(crate) struct Components {
     pub(crate) databases: Databases,
     /// Why the live check of the store has last failed.
     pub(crate) store_problem: Mutex<Option<String>>,
+    pub(crate) victims: Arc<DeadlockVictims>,
     pub(crate) outboxes: Outboxes,
     pub(crate) lock_waits: LockWaits,
     pub(crate) processes: Processes,
@@ -158,6 +160,7 @@ impl ServerContext {
             registry: Arc::default(),
             databases: Databases::default(),
             store_problem: Mutex::default(),
+            victims: Arc::default(),
             outboxes: Outboxes::default(),
             lock_waits: LockWaits::default(),
             processes: Processes::default(),

@@ -37,6 +37,7 @@ mod processes;
 mod registry;
 mod server;
 mod telemetry;
+mod victims;
 mod waits;
 mod wire;
 

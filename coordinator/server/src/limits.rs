@@ -36,6 +36,9 @@ pub const QUEUE_FOR_NEW_WORK: usize = 16_384;
 pub const QUEUE_FOR_BRANCHES: usize = 30_720;
 /// The daemon stops reading requests from sessions once this many commands are queued.
 pub const QUEUE_FOR_ALL: usize = 32_768;
+/// How many of the latest victims of deadlocks on row locks are remembered. Each is needed only until
+/// its caller has rolled it back.
+pub(crate) const DEADLOCK_VICTIMS_KEPT: usize = 16_384;
 /// Milliseconds after which a client may retry a request that was refused because the daemon is
 /// overloaded, or because the holder of a row lock is rolling back or blocked.
 pub const RETRY_AFTER_MS: u32 = 100;

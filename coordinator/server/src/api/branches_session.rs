@@ -70,6 +70,7 @@ async fn open(
         output: Arc::clone(output),
         orders: Arc::clone(&context.orders),
         metrics: Arc::clone(&context.metrics),
+        victims: Arc::clone(&context.victims),
     };
     let Some(Body::Open(open)) = opening.body else {
         let text = "the first request of a session must be its opening frame";

@@ -57,7 +57,7 @@ impl TransactionsService {
             .execute_with(command, (Some(xid), None), take)
             .await;
         let outcome = held::finished(&self.context, xid, decided.map_err(refused)?).await;
-        Ok(Response::new(outcome))
+        Ok(Response::new(self.context.victims.mark(outcome)))
     }
 
     async fn timed_commit(&self, xid: Xid, commit: Command) -> Result<Response<Outcome>, Status> {
@@ -156,7 +156,7 @@ impl Transactions for TransactionsService {
             .await;
         outcome
             .unwrap_or_else(|error| Err(refusal::of_submit_error(&error)))
-            .map(Response::new)
+            .map(|outcome| Response::new(self.context.victims.mark(outcome)))
             .map_err(|refusal| refusal::status(&refusal))
     }
 }

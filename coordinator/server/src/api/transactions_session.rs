@@ -64,6 +64,7 @@ async fn open(
         output: Arc::clone(output),
         cluster: context.cluster.clone(),
         metrics: Arc::clone(&context.metrics),
+        victims: Arc::clone(&context.victims),
         declares_resends: sent_through.is_some(),
     };
     let Some(Body::Open(open)) = opening.body else {
@@ -320,7 +321,7 @@ fn outcome_job(session: Arc<TransactionSession>, tag: u64, xid: Xid) -> Job {
             .map_err(|error| refusal::of_submit_error(&error))
             .and_then(|state| convert::outcome(state, xid));
         match outcome {
-            Ok(outcome) => session.push(tag, transaction_event::Body::Outcome(outcome)),
+            Ok(outcome) => session.push_outcome(tag, outcome),
             Err(refusal) => session.refuse(tag, refusal),
         }
     }))

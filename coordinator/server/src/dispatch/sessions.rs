@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use accede_core::{Attempt, BranchId, Epoch, ProcessId, Reply, Resource, Xid};
+use accede_core::{Attempt, BranchId, Epoch, ProcessId, Rejection, Reply, Resource, Xid};
 use accede_proto::v1::{
     BeginRefused, BegunThrough, BranchEvent, Empty, Held, Holder, Outcome, TransactionEvent,
     branch_event, transaction_event,
@@ -16,6 +16,7 @@ use crate::{
     clock,
     dispatch::orders::Orders,
     telemetry::metrics::{Metrics, Timed},
+    victims::DeadlockVictims,
     wire::{
         convert::{self, messages::RefusedEarly},
         output::Output,
@@ -30,6 +31,7 @@ pub(crate) struct TransactionSession {
     pub(crate) output: Arc<Output<TransactionEvent>>,
     pub(crate) cluster: Bytes,
     pub(crate) metrics: Arc<Metrics>,
+    pub(crate) victims: Arc<DeadlockVictims>,
     /// The client tells each leader which begins it may have sent to another.
     pub(crate) declares_resends: bool,
 }
@@ -71,6 +73,11 @@ impl TransactionSession {
                 .times
                 .record(Timed::Commit, clock::now() - asked);
         }
+        self.push_outcome(tag, outcome);
+    }
+
+    pub(crate) fn push_outcome(&self, tag: u64, outcome: Outcome) {
+        let outcome = self.victims.mark(outcome);
         self.push(tag, transaction_event::Body::Outcome(outcome));
     }
 
@@ -157,6 +164,7 @@ pub(crate) struct BranchSession {
     pub(crate) output: Arc<Output<BranchEvent>>,
     pub(crate) orders: Arc<Orders>,
     pub(crate) metrics: Arc<Metrics>,
+    pub(crate) victims: Arc<DeadlockVictims>,
 }
 
 /// The kind of a resource manager's request.
@@ -281,7 +289,10 @@ impl BranchCall {
                 let prepared = accede_proto::v1::MessagePrepared { xid: xid.get() };
                 session.push(tag, branch_event::Body::MessagePrepared(prepared));
             }
-            (BranchAsk::Join(_, resource), other) => {
+            (BranchAsk::Join(joining, resource), other) => {
+                if matches!(other, Ok(Reply::Refused(Rejection::Deadlock { .. }))) {
+                    session.victims.note(joining);
+                }
                 session.refuse(tag, refusal::of_answer(other, xid, Some(&resource)));
             }
             (_, other) => session.refuse(tag, refusal::of_answer(other, xid, None)),

@@ -79,6 +79,7 @@ impl Peer {
                 output: Output::new(),
                 orders: Arc::clone(&context.orders),
                 metrics: Arc::clone(&context.metrics),
+                victims: Arc::clone(&context.victims),
             }),
             resources: Default::default(),
             announced: Default::default(),
