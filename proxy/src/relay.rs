@@ -5,7 +5,7 @@ mod pipes;
 
 use std::sync::atomic::Ordering;
 
-use accede_proto::Xid;
+use accede_proto::{Xid, retryable};
 use accede_proxy_wire::{
     Branch, Client, Doubt, ErrorResponse, Request, Rows, Rules, Scope, Search, Session, Statement,
     codes, guard,
@@ -294,8 +294,10 @@ impl<'a> Relay<'a> {
         }
         let mut result = result.map_err(|error| sqlstate::for_client(&local.failed(error)));
         if let (Err(error), true) = (&mut result, is_reported) {
+            let is_conflict = error.code() == codes::SERIALIZATION_FAILURE;
             *error = sqlstate::after_results_sent(error);
-            local.doom(error.message().to_owned()).await;
+            let why = retryable::reason(error.message().to_owned(), is_conflict);
+            local.doom(why).await;
         }
         if xid.is_some() && (commits || result.is_err()) {
             shared

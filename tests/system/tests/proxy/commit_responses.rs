@@ -6,6 +6,7 @@ use accede_test_servers::postgres::Postgres;
 use anyhow::Result;
 
 use crate::{
+    client::Client,
     fixture::{Fixture, TAKE},
     route::{Route, Routes},
 };
@@ -156,22 +157,42 @@ async fn client_that_reads_before_sync_gets_its_results_or_a_rollback() -> Resul
     ] {
         let xid = f.begin().await?;
         let mut client = proxy.client_in(xid).await?;
-        client
-            .parse("", sql)
-            .execute("")
-            .message(FLUSH, "")
-            .send()
-            .await?;
-        let completes = async {
-            while client
-                .next()
-                .await
-                .is_some_and(|(tag, _)| tag != backend::COMMAND_COMPLETE)
-            {}
-        };
-        tokio::time::timeout(crate::fixture::SOON, completes).await?;
+        read_before_sync(&mut client, sql).await?;
         assert_eq!(client.message(SYNC, "").answer().await?, last);
         assert_eq!((f.commit(xid).await?, f.count().await?), (status, 99));
+        assert!(!f.outcome(xid).await?.retryable);
     }
     Ok(())
+}
+
+#[tokio::test]
+async fn conflict_after_the_results_were_read_makes_the_rollback_retryable() -> Result<()> {
+    let f = Fixture::new().await?;
+    let (proxy, declined, xid) = (f.proxy(&[]).await?, f.begin().await?, f.begin().await?);
+    proxy.client_in(declined).await?.run(TAKE).await?;
+    let mut client = proxy.client_in(xid).await?;
+    read_before_sync(&mut client, "UPDATE stock SET count = count - 1").await?;
+    f.decide(declined, false).await?;
+    let answer = client.message(SYNC, "").answer().await?;
+    assert_eq!(answer, "error 40000, idle");
+    assert_eq!(f.commit(xid).await?, Status::RolledBack);
+    assert!(f.outcome(xid).await?.retryable);
+    Ok(())
+}
+
+async fn read_before_sync(client: &mut Client, sql: &str) -> Result<()> {
+    client
+        .parse("", sql)
+        .execute("")
+        .message(FLUSH, "")
+        .send()
+        .await?;
+    let completes = async {
+        while client
+            .next()
+            .await
+            .is_some_and(|(tag, _)| tag != backend::COMMAND_COMPLETE)
+        {}
+    };
+    Ok(tokio::time::timeout(crate::fixture::SOON, completes).await?)
 }
