@@ -89,9 +89,25 @@ impl Inner {
         patience: Duration,
         wants_decision: bool,
     ) -> Reply {
-        let until = clock::now() + patience;
-        let reply = self.repeat(body, until, |answer| read(xid, answer, wants_decision));
-        reply.await.unwrap_or_else(Reply::NoResponse)
+        let asked = self.ask_with_advice(xid, body, patience, wants_decision);
+        asked.await.0
+    }
+
+    /// Like [`ask`](Self::ask), and also returns whether the coordinator calls the rollback retryable.
+    pub(crate) async fn ask_with_advice(
+        &self,
+        xid: Xid,
+        body: transaction_request::Body,
+        patience: Duration,
+        wants_decision: bool,
+    ) -> (Reply, bool) {
+        let reply = self.repeat(body, clock::now() + patience, |answer| {
+            let is_retryable =
+                matches!(&answer, Ok(transaction_event::Body::Outcome(it)) if it.retryable);
+            read(xid, answer, wants_decision).map(|reply| (reply, is_retryable))
+        });
+        let unanswered = |reason| (Reply::NoResponse(reason), false);
+        reply.await.unwrap_or_else(unanswered)
     }
 
     /// Resends a request until `read` accepts a response. On timeout, returns the reason why the

@@ -39,7 +39,7 @@ pub struct GlobalTransaction {
     unanswered: Unanswered,
     /// Whether a rollback also waits for the undo.
     pub(crate) awaits_undo: bool,
-    /// Whether the commit has found a conflict that nothing retried.
+    /// Whether its end has found a conflict that nothing retried, here or in another service.
     pub(crate) has_conflict: bool,
     /// Set once the coordinator has confirmed a rollback.
     pub(crate) rolled_back: Option<RolledBack>,
@@ -135,7 +135,7 @@ impl GlobalTransaction {
         }
         // Check again, because a call made by a hook may have marked the transaction rollback-only.
         let summary = self.part.close();
-        self.has_conflict = summary.has_conflict();
+        self.has_conflict = summary.is_retryable();
         if let Some(reason) = self
             .doom
             .reason()
@@ -199,7 +199,8 @@ impl GlobalTransaction {
     /// Requests the decision. If the future is dropped, the guard sends the request again.
     async fn ask(&mut self, body: transaction_request::Body) -> Reply {
         self.unanswered = Unanswered::Asked(Box::new(body.clone()));
-        let reply = self.client.inner.decide(self.xid(), body).await;
+        let (reply, is_retryable) = self.client.inner.decide(self.xid(), body).await;
+        self.has_conflict |= is_retryable;
         self.unanswered = Unanswered::Nothing;
         reply
     }
@@ -266,7 +267,7 @@ impl GlobalTransaction {
         &mut self,
         reason: String,
     ) -> Result<RolledBack, RollBackError> {
-        self.has_conflict |= self.part.close().has_conflict();
+        self.has_conflict |= self.part.close().is_retryable();
         let mut result = self.ask_to_roll_back(reason).await;
         if let Ok(back) = &mut result {
             self.await_undo(back).await;
@@ -329,13 +330,13 @@ impl GlobalTransaction {
 }
 
 impl Inner {
-    /// Sends a commit or a rollback until it is decided.
-    async fn decide(&self, xid: Xid, body: transaction_request::Body) -> Reply {
+    /// Sends a commit or a rollback until it is decided. Also returns whether a rollback is retryable.
+    async fn decide(&self, xid: Xid, body: transaction_request::Body) -> (Reply, bool) {
         let patience = match body {
             transaction_request::Body::RollBack(_) => self.timeouts.roll_back,
             _ => self.timeouts.decision,
         };
-        self.ask(xid, body, patience, true).await
+        self.ask_with_advice(xid, body, patience, true).await
     }
 }
 
@@ -346,7 +347,7 @@ impl RollsBack for Inner {
         reason: &'a str,
     ) -> Pin<Box<dyn Future<Output = bool> + Send + 'a>> {
         Box::pin(async move {
-            let reply = self.decide(xid, roll_back_frame(xid, reason)).await;
+            let (reply, _) = self.decide(xid, roll_back_frame(xid, reason)).await;
             matches!(reply, Reply::Outcome(Outcome::RolledBack(_)))
         })
     }

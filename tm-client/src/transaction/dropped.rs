@@ -50,7 +50,7 @@ impl GlobalTransaction {
                 xid,
                 "the transaction was dropped without a commit or rollback",
             );
-            let told = dropped.client.inner.decide(xid, body).await;
+            let (told, _) = dropped.client.inner.decide(xid, body).await;
             let told = dropped.read_roll_back(told);
             dropped.ended(|| Ended::of_roll_back(xid, &told));
         });

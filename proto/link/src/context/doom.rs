@@ -109,6 +109,10 @@ pub(crate) fn doom_transaction(xid: Xid, reason: fmt::Arguments<'_>) {
     }
 }
 
+pub(super) fn is_doomed(xid: Xid) -> bool {
+    WATCHED.lock().get(&xid).is_some_and(|it| it.doom.is_some())
+}
+
 /// Whether a task of this process has begun the transaction or is serving a request for it.
 pub(crate) fn is_open_here(xid: Xid) -> bool {
     WATCHED.lock().contains_key(&xid)

@@ -22,7 +22,7 @@ use std::{
 use accede_proto::Xid;
 use parking_lot::Mutex;
 
-use super::{TransactionContext, attempt};
+use super::{TransactionContext, attempt, doom::is_doomed};
 use crate::safety::{self, Slip};
 
 static OPEN: Mutex<BTreeMap<u64, State>> = Mutex::new(BTreeMap::new());
@@ -52,6 +52,8 @@ struct State {
     written: Written,
     running: BTreeMap<u64, Cow<'static, str>>,
     conflict: Option<String>,
+    /// The part or a service that it called has met a conflict, and the part has not got past that.
+    is_retryable: bool,
     awaits_rewrite: bool,
     /// The first slip of each kind.
     slips: Vec<(Slip, String)>,
@@ -112,6 +114,7 @@ impl Part {
         Summary {
             xid: self.0.xid,
             written: state.written,
+            is_retryable: state.is_retryable,
             slips: state.slips,
         }
     }
@@ -129,6 +132,7 @@ pub struct Summary {
     xid: Xid,
     /// Whether the part has written.
     pub written: Written,
+    is_retryable: bool,
     slips: Vec<(Slip, String)>,
 }
 
@@ -150,6 +154,13 @@ impl Summary {
     pub fn has_conflict(&self) -> bool {
         let mut slips = self.slips.iter();
         slips.any(|(slip, _)| *slip == Slip::UnretriedConflict)
+    }
+
+    /// Whether a conflict may be why the part fails. Unlike [`has_conflict`](Self::has_conflict), this
+    /// is no reason for a rollback, so it can outlast the reads of an error handler.
+    #[must_use]
+    pub fn is_retryable(&self) -> bool {
+        self.is_retryable || self.has_conflict()
     }
 }
 
@@ -265,12 +276,30 @@ impl TransactionContext {
                 state.awaits_rewrite &= written != Written::Yes;
             });
             attempt::note(|attempt| attempt.has_effect = true);
+            self.note_progress();
         }
     }
 
     /// Notes a conflict, or with `None` that a retry or a local commit has followed.
     pub fn note_conflict(&self, conflict: Option<String>) {
-        self.update(|state| state.conflict = conflict);
+        self.update(|state| {
+            state.is_retryable |= conflict.is_some();
+            state.conflict = conflict;
+        });
+    }
+
+    /// Notes that a called service has met a conflict.
+    pub(crate) fn note_retryable_call(&self) {
+        self.update(|state| state.is_retryable = true);
+    }
+
+    /// Notes a retry or a write, after which a failure is no longer due to an earlier conflict, unless
+    /// the transaction must already roll back.
+    pub fn note_progress(&self) {
+        self.update(|state| {
+            state.is_retryable =
+                state.is_retryable && (!state.slips.is_empty() || is_doomed(self.xid));
+        });
     }
 
     /// Notes writes that were rolled back after one had found no row, as in optimistic locking.

@@ -204,6 +204,9 @@ impl Admitted {
         if summary.has_conflict() && (reason.is_some() || ending != Ending::Success) {
             headers.push((headers::CONFLICT_HEADER, "1".to_owned()));
         }
+        if summary.is_retryable() {
+            headers.push((headers::RETRYABLE_HEADER, "1".to_owned()));
+        }
         // A caller with all checks would roll back on this header, so it needs the level.
         if safety::is_on() && summary.written != Written::Maybe {
             let written = u8::from(summary.written == Written::Yes);

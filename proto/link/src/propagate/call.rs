@@ -132,6 +132,9 @@ impl Call {
             None if safety::is_on() => Written::Yes,
             _ => Written::Maybe,
         });
+        if marks.contains_key(headers::RETRYABLE_HEADER) {
+            context.note_retryable_call();
+        }
         let Some((status, on_error)) = error else {
             let is_confirmed = has_value(marks, JOINED_HEADER, &context.xid().to_string())
                 && (self.id.as_ref()).is_none_or(|id| has_value(marks, CALL_HEADER, id));

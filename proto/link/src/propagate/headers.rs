@@ -29,6 +29,10 @@ pub const WRITTEN_HEADER: &str = "x-accede-written";
 /// Marks an error response after a conflict, which a new global transaction may not meet.
 pub(super) const CONFLICT_HEADER: &str = "x-accede-conflict";
 
+/// Marks any response after a conflict, so that the caller's `retries` applies if it rolls back.
+/// Unlike [`CONFLICT_HEADER`], it never causes that rollback.
+pub(super) const RETRYABLE_HEADER: &str = "x-accede-retryable";
+
 /// Is `none` in a request that may have lost its transaction, and so must not pass for an ordinary one.
 pub const CONTEXT_HEADER: &str = "x-accede-context";
 

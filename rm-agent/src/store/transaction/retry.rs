@@ -138,7 +138,10 @@ impl Retry {
     pub(crate) async fn pause(&mut self, error: Option<&sqlx::Error>) {
         self.attempt += 1;
         attempt::note(|attempt| attempt.conflict = None);
-        context::current().inspect(|context| context.note_conflict(None));
+        if let Some(context) = context::current() {
+            context.note_conflict(None);
+            context.note_progress();
+        }
         let hint = match error.and_then(Error::from_sqlx) {
             Some(Error::Refused(refused)) => refused.retry_after.unwrap_or_default(),
             _ => Duration::ZERO,
