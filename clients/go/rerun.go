@@ -15,7 +15,7 @@ const (
 )
 
 // WithRetries lets [Transaction] run its function up to this many more times, each time in a new
-// transaction with its own timeout, after a deadlock or a serialization failure has rolled one back.
+// transaction with its own timeout, after a conflict in this or a called service has rolled one back.
 // The default is zero. Whatever the function does outside the transaction is repeated too.
 //
 // It does not apply to a joined transaction, after an unconfirmed rollback or commit, while a local

@@ -197,7 +197,7 @@ func isFault(status int) bool {
 }
 
 func (h *heldResponse) mark(header http.Header, isError, isRollBackOnly bool) {
-	header.Set(scope.WrittenHeader, h.scope.Written(isError))
+	h.scope.Report(isError, header.Set)
 	if isRollBackOnly {
 		h.isMarked = true
 		header.Set(RollBackOnlyHeader, "1")

@@ -150,6 +150,9 @@ func (c *Client) run(ctx context.Context, name string, work func(context.Context
 		}
 		// Before the wait for the undo, and before the hooks, which may begin transactions.
 		s.PoolUser.Close()
+		if end.answer.outcome() == RolledBack && s.IsRetryable.Load() {
+			end.answer.Retryable = true
+		}
 		if objection != nil {
 			objection.Retryable = end.answer.Retryable
 		}

@@ -91,7 +91,7 @@ func (t transport) send(r *http.Request) (response *http.Response, callID string
 	}
 	answered := s.NoteCall(!isSafe(methodOf(r)))
 	if response, err = t.base.RoundTrip(r); err == nil {
-		answered(response.Header.Values(scope.WrittenHeader))
+		answered(response.Header.Values)
 	}
 	return response, callID, err
 }

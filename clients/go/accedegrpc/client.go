@@ -108,8 +108,8 @@ func (c Client) start(ctx context.Context, method string) (context.Context, ende
 		once.Do(func() {
 			sent()
 			code := status.Code(err)
-			how, written := "ended with "+code.String(), slices.Concat(header.Get(scope.WrittenHeader), trailer.Get(scope.WrittenHeader))
-			answered(written)
+			how, both := "ended with "+code.String(), metadata.Join(header, trailer)
+			answered(both.Get)
 			isAcceptable := c.Lenient || code == codes.OK || (slices.Contains(c.Allow, code) && !slices.Contains(unanswered, code))
 			call.Answered(how, isAcceptable, len(trailer.Get(accede.RollBackOnlyHeader)) > 0)
 			if code == codes.OK && !c.Lenient {
@@ -117,7 +117,7 @@ func (c Client) start(ctx context.Context, method string) (context.Context, ende
 					refusal = status.Error(codes.FailedPrecondition, err.Error())
 				}
 			} else if isAcceptable && !c.Lenient {
-				call.CheckAllowed(how, written)
+				call.CheckAllowed(how, both.Get(scope.WrittenHeader))
 			}
 			call.End()
 		})

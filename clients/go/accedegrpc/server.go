@@ -85,7 +85,9 @@ func (s Server) serve(ctx context.Context, method string, handle func(context.Co
 	defer func() {
 		// These only fail if the call is over.
 		if joined.HasXID() {
-			_ = grpc.SetTrailer(ctx, metadata.Pairs(scope.WrittenHeader, joined.Written(hasPanicked || result != nil)))
+			joined.Report(hasPanicked || result != nil, func(name, value string) {
+				_ = grpc.SetTrailer(ctx, metadata.Pairs(name, value))
+			})
 			isRollBackOnly = isRollBackOnly && !(hasPanicked && joined.MayBeRepeated())
 		}
 		if isRollBackOnly {

@@ -132,6 +132,17 @@ test("an allowed status commits, and an unawaited call does not", async (t) => {
   await assert.rejects(unawaited, STILL_RUNNING);
 });
 
+test("retries repeats a transaction after a conflict in its call, and no other error", async (t) => {
+  const pool = newPool(t);
+  const unary = ({ request }, respond) =>
+    pool.query(`DO $$ BEGIN RAISE ${request}; END $$`).catch(() => respond({ code: NOT_FOUND }));
+  const shop = await connect(t, { unary });
+  const errors = ["serialization_failure", "check_violation", "unreached"];
+  const order = transaction("test", () => shop.unary(errors.shift()), { retries: 2 });
+  await assert.rejects(order, { code: NOT_FOUND });
+  assert.deepEqual(errors, ["unreached"]);
+});
+
 test("a strict server refuses missing and invalid XIDs, but answers health checks", async (t) => {
   const handlers = { unary: assert.fail, check: (_, respond) => respond(null, "serving") };
   const { unary, check } = await connect(t, handlers, { server: { strict: true } });

@@ -87,6 +87,8 @@ function interpreter(request, notes, unfinished) {
     safe_to_repeat: accede.safeToRepeat,
     fail: () => Promise.reject(new Error("the application failed")),
     transaction: (steps) => accede.transaction("scenario", () => run(steps), { timeoutMs: 30_000 }),
+    transaction_with_retries: (steps) =>
+      accede.transaction("scenario", () => run(steps), { timeoutMs: 30_000, retries: 2 }),
     sql: (text) => db.transaction((tx) => tx.raw(text)),
     async keyed(key, request, result, steps) {
       const work = () => run(steps).then(() => result);

@@ -8,7 +8,7 @@ from contextlib import suppress
 import grpc
 import pytest
 from grpc import StatusCode, aio
-from support import XID, connect, emails, insert, rolled_back, run_late, unique, wait_for
+from support import CONFLICT, XID, connect, emails, insert, rolled_back, run_late, unique, wait_for
 
 import accede.grpc
 from accede._context.scope import current_scope
@@ -23,6 +23,9 @@ def act(request, context):
     if action == "write":
         with connect() as connection:
             connection.execute(insert(argument))
+    if action == "conflict":
+        with connect() as connection:
+            connection.execute(CONFLICT)
     if action == "leave-open":
         left_open.append(connection := connect())
         connection.execute(insert(argument))
@@ -232,6 +235,19 @@ def test_a_caller_may_leave_a_stream_that_has_written(monkeypatch):
         wait_for(lambda: scopes[0].is_over)
     server.stop(None).wait()
     assert not rollbacks
+
+
+@pytest.mark.parametrize("strict", [True, False])
+def test_retries_repeats_a_transaction_after_a_conflict_in_its_call(call, strict):
+    texts = ["conflict", "code INTERNAL", "unreached"]
+
+    @accede.transaction("test", retries=2)
+    def order():
+        call("unary_unary", texts.pop(0), strict)
+
+    with pytest.raises(grpc.RpcError):
+        order()
+    assert texts == ["unreached"]
 
 
 def test_a_caller_has_written_if_its_call_has(call):

@@ -78,6 +78,7 @@ func (s *Scope) Lose(attempt *Attempt, reason string) {
 
 // Forgive forgets what an attempt has lost, because its work is repeated.
 func (s *Scope) Forgive(attempt *Attempt) {
+	s.NoteProgress()
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	delete(s.lost, attempt)

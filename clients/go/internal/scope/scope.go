@@ -63,6 +63,9 @@ type Scope struct {
 	HasActed atomic.Bool
 	// Whether no local transaction has committed since one met a conflict.
 	HasConflict atomic.Bool
+	// Whether it or a service that it called has met a conflict, and it has not got past that. Unlike HasConflict,
+	// this is no reason for a rollback, so it outlasts an error handler's reads.
+	IsRetryable atomic.Bool
 	writes      atomic.Int64 // see NoteWrite
 	callIDs     sync.Map     // of its calls that are in flight
 

@@ -7,6 +7,16 @@ import (
 // WrittenHeader is how a response says whether its request has written.
 const WrittenHeader = "x-accede-written"
 
+// RetryableHeader marks a response after a conflict, so that the caller's retries apply if it rolls back.
+const RetryableHeader = "x-accede-retryable"
+
+// NoteProgress records a retry or a write, after which an earlier conflict no longer explains a failure.
+func (s *Scope) NoteProgress() {
+	if s.HasXID() && s.IsRetryable.Load() && !s.IsRollBackOnly() {
+		s.IsRetryable.Store(false)
+	}
+}
+
 // NoteWrite records an effect that a repeat of the request would add to. Call the result if it has not happened after all.
 // Without an XID, the result is nil.
 func (s *Scope) NoteWrite() (retract func()) {
@@ -30,22 +40,30 @@ func (s *Scope) IsRepeatHarmless() bool {
 	return len(s.entered()) == 0 && (!s.HasWritten() || s.IsSafeToRepeat.Load()) && s.RollBackReason() == ""
 }
 
-// Written returns the value of [WrittenHeader] for a success or an error.
-func (s *Scope) Written(isError bool) string {
+// Report sets the headers or trailers that say what became of a request, for a success or an error.
+func (s *Scope) Report(isError bool, set func(name, value string)) {
+	written := "0"
 	if s.HasWritten() && !(isError && s.IsSafeToRepeat.Load()) {
-		return "1"
+		written = "1"
 	}
-	return "0"
+	set(WrittenHeader, written)
+	if s.IsRetryable.Load() {
+		set(RetryableHeader, "1")
+	}
 }
 
-// NoteCall counts a call as a write while it may be one. The result takes the response's values of [WrittenHeader].
-func (s *Scope) NoteCall(mayWrite bool) (answered func(written []string)) {
+// NoteCall counts a call as a write while it may be one. The result reads what [Scope.Report] has set.
+func (s *Scope) NoteCall(mayWrite bool) (answered func(values func(name string) []string)) {
 	retract := func() {}
 	if mayWrite {
 		retract = s.NoteWrite()
+		s.NoteProgress()
 	}
-	return func(written []string) {
-		if hasValue(written, "1") {
+	return func(values func(name string) []string) {
+		if hasValue(values(RetryableHeader), "1") {
+			s.IsRetryable.Store(true)
+		}
+		if written := values(WrittenHeader); hasValue(written, "1") {
 			s.NoteWrite()
 		} else if hasValue(written, "0") {
 			retract()

@@ -28,6 +28,7 @@ func (st *Statement) follow(err error) {
 			isUndone := err != nil && (s.status == Failed || (IsConflict(err) && (part != commit || at == len(st.parts)-1)))
 			if counts && !isUndone && s.retractWrite != nil {
 				st.attempt.CommitIn(st.scope)
+				st.scope.NoteProgress()
 			}
 			s.settleWrite(counts)
 		}
@@ -48,6 +49,9 @@ func (st *Statement) follow(err error) {
 	hasCommitted := err == nil && !isOpen && (st.kind == commit || !st.kind.isControl())
 	if st.scope.HasXID() && (hasCommitted || IsConflict(err)) {
 		st.scope.HasConflict.Store(!hasCommitted)
+		if !hasCommitted {
+			st.scope.IsRetryable.Store(true)
+		}
 	}
 }
 
@@ -70,6 +74,7 @@ func (s *Session) readAnnouncement() {
 	if value, _ := s.conn.Parameter(writtenParameter); value != s.announced {
 		s.announced = value
 		s.lastServed.NoteWrite()
+		s.lastServed.NoteProgress()
 		s.lastAttempt.CommitIn(s.lastServed)
 	}
 }

@@ -116,6 +116,8 @@ func (r *run) step(ctx context.Context, name string, args []any) error {
 	switch name {
 	case "transaction":
 		return accede.Transaction(ctx, "scenario", inner, timeout)
+	case "transaction_with_retries":
+		return accede.Transaction(ctx, "scenario", inner, timeout, accede.WithRetries(2))
 	case "keyed":
 		var result string
 		return r.note(&result, accede.Transaction(ctx, "scenario", func(ctx context.Context) error {

@@ -144,6 +144,23 @@ class GrpcTest {
     }
 
     @Test
+    void retriesRepeatATransactionAfterAConflictInItsCallAndNoOtherError() throws Exception {
+        serve(new XidServerInterceptor(), (error, response) -> {
+            try (var connection = rows.source.getConnection()) {
+                connection.createStatement().execute("DO $$ BEGIN RAISE " + error + "; END $$");
+            } catch (SQLException failure) {
+                response.onError(Status.INTERNAL.asException());
+            }
+        });
+        for (ClientInterceptor client : List.of(STRICT, XidClientInterceptor.lenient())) {
+            var errors = new LinkedBlockingQueue<>(List.of("serialization_failure", "check_violation", "unreached"));
+            assertThrows(StatusRuntimeException.class,
+                    () -> Support.ACCEDE.withRetries(2).transaction("calls", () -> call(client, errors.remove())));
+            assertEquals(List.of("unreached"), List.copyOf(errors));
+        }
+    }
+
+    @Test
     void callWithoutAnXidIsLocalOnRequest() throws Exception {
         serve(new XidServerInterceptor().localByDefault(), (name, response) -> {
             rows.insert(name);

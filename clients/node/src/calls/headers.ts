@@ -14,6 +14,8 @@ export const CALL_HEADER = "x-accede-call";
 export const WRITTEN_HEADER = "x-accede-written";
 /** Marks an error response that no caller may allow, because the transaction must roll back. */
 export const ROLLBACK_ONLY_HEADER = "x-accede-rollback-only";
+/** Marks a response after a conflict, so that the caller's `retries` applies if it rolls back. */
+export const RETRYABLE_HEADER = "x-accede-retryable";
 /** Has the value `none` if the caller may have lost its XID, so `localByDefault` does not apply. */
 export const CONTEXT_HEADER = "x-accede-context";
 const SEATA_HEADER = "tx_xid";

@@ -3,7 +3,7 @@ import { messageOf, warn } from "../context/errors.js";
 import { Outcome } from "../context/outcome.js";
 import type { Scope } from "../context/scope.js";
 import { defaultCalls } from "../coordinator/client.js";
-import { CALL_HEADER, JOINED_HEADER, WRITTEN_HEADER } from "./headers.js";
+import { CALL_HEADER, JOINED_HEADER, RETRYABLE_HEADER, WRITTEN_HEADER } from "./headers.js";
 import { CallPermit } from "./permit.js";
 
 const LONGEST_HOLD_MS = 30_000;
@@ -42,10 +42,11 @@ export class JoinedRequest {
 
   /** What every response tells the caller. */
   get headers(): Record<string, string> {
-    const { xid, hasWritten, callId } = this.scope;
+    const { xid, hasWritten, callId, isRetryable } = this.scope;
     const counts = this.#hasFailed ? this.#mustNotBeRepeated : hasWritten;
     const echo = callId === undefined ? undefined : { [CALL_HEADER]: callId };
-    return { [JOINED_HEADER]: xid, [WRITTEN_HEADER]: counts ? "1" : "0", ...echo };
+    const advice = isRetryable ? { [RETRYABLE_HEADER]: "1" } : undefined;
+    return { [JOINED_HEADER]: xid, [WRITTEN_HEADER]: counts ? "1" : "0", ...echo, ...advice };
   }
 
   /**

@@ -9,6 +9,7 @@ import {
   CALL_HEADER,
   type HeaderReader,
   JOINED_HEADER,
+  RETRYABLE_HEADER,
   ROLLBACK_ONLY_HEADER,
   TRANSACTION_HEADERS,
   valuesOf,
@@ -83,6 +84,7 @@ export class OutgoingCall {
     const written = valuesOf(header(WRITTEN_HEADER));
     if (written.includes("1")) scope.noteWrite();
     if (written.includes("0")) scope.writingCalls.delete(request);
+    if (valuesOf(header(RETRYABLE_HEADER)).length > 0) scope.isRetryable = true;
 
     const reason = `${this.name} responded with status ${String(status)}`;
     const isChecked = this.#isStrict && isError;
@@ -165,6 +167,7 @@ export function admitWrite(scope: Scope, request: object, name: string, isStrict
   else if (scope.isFinished) throw refuseLateCall(scope, name);
   else forbidRetry(name);
   scope.writingCalls.add(request);
+  scope.noteProgress();
 }
 
 /**

@@ -41,6 +41,11 @@ export class Scope {
   leftOpenFor: "callbacks" | "leaked tasks" | undefined;
   /** The message of a conflict after which nothing has committed or was repeated. */
   conflict: string | undefined;
+  /**
+   * Whether it or a service that it called has met a conflict, and it has not got past that. Unlike
+   * {@link conflict}, this is no reason for a rollback, so it outlasts an error handler's reads.
+   */
+  isRetryable = false;
   /** The requests that it has sent and that may write, unless their response has denied that. */
   readonly writingCalls: Set<unknown> = new Set();
   /** The ids of the calls that it has sent and that have not ended. */
@@ -123,6 +128,11 @@ export class Scope {
 
   noteWrite(): void {
     this.#hasWritten = true;
+  }
+
+  /** After a retry or a write, an earlier conflict no longer explains a failure. */
+  noteProgress(): void {
+    if (this.#rollbackReason === undefined) this.isRetryable = false;
   }
 
   /** For its successful end. The proxy lets a conflict pass, because it expects a retry. */

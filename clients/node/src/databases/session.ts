@@ -248,6 +248,7 @@ export abstract class Session implements OpenTransaction {
   /** `by` has committed the writes. A library may send its COMMIT outside the scope, or unseen. */
   protected noteCommit(scope: Scope, by: Partial<Statement> | undefined = this.#current): void {
     scope.noteWrite();
+    scope.noteProgress();
     noteCommittedWrite(by?.scope ? by.attempt : this.#lastAttempt);
   }
 
@@ -309,8 +310,10 @@ export abstract class Session implements OpenTransaction {
     if (!scope) return;
     if (!error) {
       if (commits) scope.conflict = undefined;
-    } else if (isConflict(error)) scope.conflict = messageOf(error);
-    else if (!isRefused && this.mayHaveCommitted(typeof text === "string" ? text : "", error))
+    } else if (isConflict(error)) {
+      scope.conflict = messageOf(error);
+      scope.isRetryable = true;
+    } else if (!isRefused && this.mayHaveCommitted(typeof text === "string" ? text : "", error))
       this.noteCommit(scope, statement);
   }
 

@@ -68,6 +68,7 @@ export async function retry<T>(work: () => T): Promise<Awaited<T>> {
       if (hasLeftScope) return await retry(work);
       if (attempt) attempt.isRepeated = true;
       if (scope) scope.conflict = undefined;
+      scope?.noteProgress();
       await tracked("a retry", () => sleep(pause));
       if (scope && (scope.isFinished || scope.rollbackReason !== undefined)) throw error;
     }

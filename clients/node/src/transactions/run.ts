@@ -39,8 +39,8 @@ export interface TransactionOptions extends KeyOptions {
   /** How long a rollback waits for its rows to be restored. Defaults to 5 s; 0 does not wait. */
   undoWaitMs?: number;
   /**
-   * How many times the work may run again, in a new transaction, after a deadlock or a
-   * serialization failure. Defaults to 0. It has no effect inside another transaction, while a
+   * How many times the work may run again, in a new transaction, after a conflict in this or a
+   * called service. Defaults to 0. It has no effect inside another transaction, while a
    * local transaction is still open, or unless the undo ends within `undoWaitMs`.
    */
   retries?: number;
@@ -109,7 +109,7 @@ async function runAndDecide<T>(
       scope.markRollbackOnly(messageOf(error));
       const isOwn = error instanceof RolledBackError && error.xid === scope.xid;
       scope.decision = await calls.tryRollBack(scope.xid, isOwn ? error.detail : error);
-      if (!isOwn || !scope.decision?.isRetryable) throw error;
+      if (!isOwn || !isRetryable(scope)) throw error;
       throw new RolledBackError(error.xid, error.code, error.detail, true);
     });
     if (scope.remoteWork) forbidEnclosingRetries(scope.remoteWork);
@@ -131,12 +131,17 @@ async function runAndDecide<T>(
   }
 }
 
+function isRetryable(scope: Scope): boolean {
+  const { decision } = scope;
+  return decision?.outcome === Outcome.ROLLED_BACK && (decision.isRetryable || scope.isRetryable);
+}
+
 function mayRepeat(scope: Scope, error: unknown, startedAt: number): boolean {
   const { decision, work } = scope;
   if (decision?.outcome !== Outcome.ROLLED_BACK) return false;
   // That is the error of another transaction, which the work began inside `local`.
   if (chainOf(error).some((link) => link instanceof OutcomeUnknownError)) return false;
-  if (!decision.isRetryable && !isConflict(error)) return false;
+  if (!isRetryable(scope) && !isConflict(error)) return false;
   if (!work.mayHoldLocks && !failedInEnclosing(error, startedAt)) return scope.isUndone;
   warn(
     `transaction ${decision.xid} is not retried, because a local transaction is still open, or ` +

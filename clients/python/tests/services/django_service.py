@@ -192,6 +192,10 @@ class Steps:
     def transaction(self, steps):
         self.run(steps)
 
+    @accede.transaction("scenario", timeout=30, retries=2)
+    def transaction_with_retries(self, steps):
+        self.run(steps)
+
     def keyed(self, key, request, result, steps):
         @accede.transaction("scenario", timeout=30, key=key, request=request)
         def run():

@@ -208,6 +208,10 @@ class Steps:
     async def transaction(self, steps):
         await self.run(steps)
 
+    @accede.transaction("scenario", timeout=30, retries=2)
+    async def transaction_with_retries(self, steps):
+        await self.run(steps)
+
     async def keyed(self, key, request, result, steps):
         @accede.transaction("scenario", timeout=30, key=key, request=request)
         async def run():

@@ -219,9 +219,6 @@ def only_the_attribute_repeats_a_whole_transaction(world: World) -> None:
     same(world.run(["transaction_with_retries", [_PAY, conflict_once(world)]]), ["done", "done"])
     same(world.ending(), "COMMITTED")
     same(world.provider.handlers(), ["run", "cancel", "run", "confirm"])
-    # Only Rust tells its caller of a conflict, so this call is not one to replay with a package.
-    called = call(f"{world.servers.service}/run", conflict_once(world))
-    same((world.run(["transaction_with_retries", [A, called]]), world.entries()), ([], {"a"}))
 
 
 # A function that joins a transaction claims no key, so only the database knows of that key.

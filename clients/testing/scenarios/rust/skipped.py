@@ -40,6 +40,9 @@ _BY_REASON = {
         "failed calls: a request that is safe to repeat can still ask for a rollback",
         "repeated calls: a request that is safe to repeat may be repeated",
     ],
+    "Between Rust services, a call that fails after a conflict always rolls back.": [
+        "conflicts: a caller may repeat the call itself",
+    ],
     "Only the client that has begun a transaction can run hooks for it.": [
         "repeated calls: an attempt that has left a hook is not repeated",
     ],

@@ -1,14 +1,20 @@
 import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertNotEquals;
 
+import accede.Xid;
+import accede.XidContext;
 import jakarta.persistence.LockModeType;
+import java.time.Duration;
 import java.util.List;
 import notes.Notes;
+import org.junit.jupiter.api.Test;
 import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.EnumSource;
 import org.springframework.boot.WebApplicationType;
 import org.springframework.boot.builder.SpringApplicationBuilder;
 import org.springframework.jdbc.core.JdbcTemplate;
+import scenarios.Service;
+import shelf.Shelf;
 
 class MySqlStarterTest {
     @ParameterizedTest
@@ -34,6 +40,26 @@ class MySqlStarterTest {
             assertEquals(before, jdbc.queryForList("SELECT * FROM jpa_note ORDER BY id"));
             notes.change(lock);
             assertEquals(List.of("renamed", "renamed", "renamed", "renamed", "NEW", "x", "y"), notes.names());
+        }
+    }
+
+    @Test
+    void theCallerRetriesAfterAConflictInACalledTransactionalMethod() throws Exception {
+        var driver = Items.Driver.MYSQL;
+        var builder = new SpringApplicationBuilder(Shelf.class).properties(
+                "server.address=127.0.0.1", "server.port=0", "spring.main.banner-mode=off", "logging.level.root=off",
+                "spring.flyway.enabled=false", "spring.liquibase.enabled=false",
+                "spring.autoconfigure.exclude=" + Service.SECURITY, "spring.datasource.url=" + driver.url(Items.PROXY));
+        try (var items = new Items(driver, Items.PROXY, 1); var app = builder.run("--table=" + items.table)) {
+            var shelf = app.getBean(Shelf.class);
+            for (String path : List.of("/uncaught", "/handled")) {
+                items.directly("REPLACE INTO item VALUES (1, 'tea')");
+                Xid declined = Support.begin();
+                XidContext.with(declined, () -> items.run("UPDATE item SET name = 'sold' WHERE id = 1"));
+                shelf.afterEachRead(() -> Support.ACCEDE.rollBack(declined, "declined", Duration.ofSeconds(30)));
+                shelf.order("http://127.0.0.1:" + app.getEnvironment().getProperty("local.server.port") + path);
+                items.expect("tea!");
+            }
         }
     }
 }

@@ -69,8 +69,10 @@ export class PostgresSession extends Session {
     if (isWrite) scope?.noteWrite();
     const hasWritten = isWrite || this.#hasOpenWrite;
     this.#hasOpenWrite = hasWritten && this.#hasBegun;
-    if (hasWritten && !this.#hasBegun && (isWrite || command === "COMMIT"))
+    if (hasWritten && !this.#hasBegun && (isWrite || command === "COMMIT")) {
+      scope?.noteProgress();
       noteCommittedWrite(attempt);
+    }
   }
 
   protected async askState(): Promise<string> {

@@ -24,6 +24,7 @@ HEADERS = (_XID, _SEATA_XID, _DEADLINE, _CONTEXT, CALL)
 ROLLBACK_ONLY = "x-accede-rollback-only"
 JOINED = "x-accede-joined"
 WRITTEN = "x-accede-written"
+RETRYABLE = "x-accede-retryable"
 SAFE_METHODS = ("GET", "HEAD", "OPTIONS", "TRACE")
 REFUSAL_TYPE = "text/plain; charset=utf-8"
 CALLBACK_ID = re.compile(r"[0-9a-f]{16}-[0-9]+-\w+")

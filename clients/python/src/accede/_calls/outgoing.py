@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterator, Mapping
+from collections.abc import Callable, Collection, Container, Iterator, Mapping
 from contextlib import contextmanager
 from contextvars import ContextVar
 from urllib.parse import urlsplit
@@ -11,7 +11,7 @@ from .._context.checks import refuses
 from .._context.scope import Scope, attempts, current_scope
 from .._context.work import Work
 from .._errors import UsageError
-from .headers import CALL, JOINED, ROLLBACK_ONLY, WRITTEN, may_write, values_of
+from .headers import CALL, JOINED, RETRYABLE, ROLLBACK_ONLY, WRITTEN, may_write, values_of
 from .response import may_start_early
 
 _MARKED = "got the status {}, marked rollback-only"
@@ -107,6 +107,8 @@ class HttpCall(Call):
             self.check_allowed(status, headers.get(WRITTEN, ""))
         else:
             self.fail(f"got the status {status}")
+            # Again, because another task may have begun a call while the body was arriving.
+            note_retryable(self._scope, headers)
 
     def check_response(self, status: int, headers: Mapping[str, str], call_id: str | None) -> None:
         """If this raises UsageError, the client must close the response."""
@@ -165,11 +167,18 @@ def note_written(scope: Scope, written: str, is_unsafe: bool = True) -> None:
         scope.has_written = True
 
 
+def note_retryable(scope: Scope, names: Container[str]) -> None:
+    """Takes the names of a response's headers or trailers."""
+    if scope.xid and RETRYABLE in names:
+        scope.is_retryable = True
+
+
 def expect_response(method: object = "POST") -> Callable[[], None]:
     """Counts an unsafe call as a write. Call the result once `note_written` has its response."""
     scope, call = current_scope(), object()
     if scope.xid and may_write(method):
         scope.unanswered_calls.add(call)
+        scope.note_progress()
     return lambda: scope.unanswered_calls.discard(call)
 
 
@@ -201,6 +210,7 @@ def heed_marks(method: object, url: object, status: int, headers: Mapping[str, s
     note_written(current_scope(), headers.get(WRITTEN, ""), is_unsafe)
     if ROLLBACK_ONLY in headers:
         _fail(current_scope(), _http_name(method, url), _MARKED.format(status))
+    note_retryable(current_scope(), headers)
 
 
 def _fail(scope: Scope, name: str, how: str) -> None:

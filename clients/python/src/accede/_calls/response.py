@@ -15,7 +15,7 @@ from .._context.work import Work, ask, ask_async, check_conflict, obstacle, pend
 from .._coordinator.client import default_coordinator
 from .._coordinator.member import CallError
 from .._errors import AccedeError, BeginError
-from .headers import ROLLBACK_ONLY, WRITTEN, confirmation
+from .headers import RETRYABLE, ROLLBACK_ONLY, WRITTEN, confirmation
 
 _MAX_BUFFERED_BYTES = 1 << 20
 _MAX_WAIT_SECONDS = 30
@@ -49,7 +49,8 @@ class Verdict:
     def marks(self) -> list[tuple[str, str]]:
         """The headers or trailers that tell the caller what became of its request."""
         written = (WRITTEN, "1" if self.scope.may_have_written and not self._is_excused else "0")
-        return [written, (ROLLBACK_ONLY, "1")] if self.is_marked else [written]
+        flags = {ROLLBACK_ONLY: self.is_marked, RETRYABLE: self.scope.is_retryable}
+        return [written, *((name, "1") for name, is_set in flags.items() if is_set)]
 
     def note_error_status(self, status: object, is_server_error: bool) -> None:
         self._failure, self._is_server_error = f"responded with {status}", is_server_error

@@ -91,6 +91,9 @@ class Scope:
     """The calls that may write, and whose response has not arrived or never will."""
     has_conflict: bool = False
     """A conflict has rolled back a local transaction, and nothing has repeated that yet."""
+    is_retryable: bool = False
+    """It or a service that it called has met a conflict, and it has not got past that. Unlike
+    `has_conflict`, this is no reason for a rollback, so it outlasts an error handler's reads."""
     work: dict[Work, None] = field(default_factory=dict)
     """What has begun here and not ended, in order."""
     hooks: Hooks | None = None
@@ -185,6 +188,11 @@ class Scope:
         is_enclosed = self.enclosing is not None and self.enclosing.live_xid is not None
         is_safe_request = self.is_safe_request and not self.is_over
         return "nowait" if self.is_local and (is_safe_request or is_enclosed) else "wait"
+
+    def note_progress(self) -> None:
+        """After a retry or a write, an earlier conflict no longer explains a failure."""
+        if self.rollback_reason is None:
+            self.is_retryable = False
 
     def roll_back_only(self, reason: str) -> None:
         if self.is_finished:

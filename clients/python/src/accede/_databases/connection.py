@@ -255,6 +255,7 @@ class LocalTransaction(Work):
     def note_written(self, xid: str | None) -> None:
         for scope in self._scopes_in(xid):
             scope.has_written = True
+            scope.note_progress()
             for attempt in list(self.attempts):
                 attempt.has_written |= attempt.xid == xid
 
@@ -262,7 +263,7 @@ class LocalTransaction(Work):
         self.note_failure()
         if is_conflict(error):
             for scope in self._scopes_in(self._link.told):
-                scope.has_conflict = True
+                scope.has_conflict = scope.is_retryable = True
         elif self.commits and not is_definite(error) and not is_one_select(self.only_statement):
             self.note_written(self._link.told)
 

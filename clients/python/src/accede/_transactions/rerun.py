@@ -61,10 +61,12 @@ class _Reruns(Retries):
         # That is the error of another transaction, which the function began in `local`.
         if any(isinstance(cause, OutcomeUnknownError) for cause in self.chain_of(error)):
             return None
-        if not (verdict.is_retryable or self.is_conflict(error)):
-            return None
         scope = self._last._scope
-        if pending(scope) or could_block_undo(scope) or not self._attempt.can_repeat():
+        # First, because this notices the end of a gRPC call whose callback has not run yet.
+        open_work = pending(scope)
+        if not (verdict.is_retryable or scope.is_retryable or self.is_conflict(error)):
+            return None
+        if open_work or could_block_undo(scope) or not self._attempt.can_repeat():
             log.warning(
                 "transaction %s is not retried, because a local transaction or session is still "
                 "open, or had changes from before; begin and end it inside the decorated function",

@@ -155,4 +155,5 @@ class _LocalRetries(Retries):
         if time.monotonic() + pause >= self._give_up:
             return None
         self._scope.has_conflict = False
+        self._scope.note_progress()
         return pause

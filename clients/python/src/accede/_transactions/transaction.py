@@ -54,7 +54,7 @@ def transaction(
     is undecided after `timeout` seconds. After a rollback, this waits up to `undo_wait` seconds
     until the writes are undone.
 
-    After a deadlock or a serialization failure, a decorated function runs again in a new
+    After a conflict in this or a called service, a decorated function runs again in a new
     transaction, up to `retries` times. It does not if it has joined another transaction, while a
     local transaction is still open, or unless the undo ends within `undo_wait`.
 
@@ -238,7 +238,9 @@ class Transaction:
             if confirmed := coordinator._roll_back(xid, reason, undo_wait):
                 self._note(hooks, confirmed)
             if error is None:
-                is_retryable = confirmed is not None and confirmed.is_retryable
+                is_retryable = confirmed is not None and (
+                    confirmed.is_retryable or self._scope.is_retryable
+                )
                 raise rolled_back(xid, "REQUESTED", reason, is_retryable)
 
         def end() -> None:

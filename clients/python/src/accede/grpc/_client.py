@@ -21,7 +21,7 @@ from .._calls.headers import (
     context_headers,
     new_call_id,
 )
-from .._calls.outgoing import Call, expect_response, note_lenient_call, note_written
+from .._calls.outgoing import Call, expect_response, note_lenient_call, note_retryable, note_written
 from .._context import checks
 from .._context.scope import Scope, current_xid
 from .._context.work import Work
@@ -98,12 +98,13 @@ class _GrpcCall(Call):
         if self.has_ended:
             return
         code = _result_now(self._call.code()) or grpc.StatusCode.UNKNOWN
+        trailers = {name for name, _ in _result_now(self._call.trailing_metadata()) or ()}
         if code is not grpc.StatusCode.OK:
-            trailers = _result_now(self._call.trailing_metadata()) or ()
-            if any(name == ROLLBACK_ONLY for name, _ in trailers):
+            if ROLLBACK_ONLY in trailers:
                 self.fail_as_marked(code.name)
             elif self._strict and code not in self._allow:
                 self.fail(f"got the status {code.name}")
+        note_retryable(self._scope, trailers)
         self.end(committed=True)
 
 

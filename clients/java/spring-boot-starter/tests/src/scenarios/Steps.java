@@ -141,6 +141,8 @@ class Steps {
                 case "roll_back_only" -> XidContext.rollBackOnly("asked");
                 case "fail" -> throw new IllegalStateException("the scenario asked for it");
                 case "transaction" -> accede.transaction("scenario", TIMEOUT, () -> all(first));
+                case "transaction_with_retries" ->
+                        accede.withRetries(2).transaction("scenario", TIMEOUT, () -> all(first));
                 case "sql" -> jdbc.execute(id);
                 case "keyed" -> keyed(Key.of(id, step.get(2), String.class), (String) step.get(3), step.get(4));
                 case "act" -> notes.add(provider.action(id).call(step.get(2)));

@@ -61,7 +61,7 @@ public final class Accede {
 
     /**
      * Returns a client that shares this one's connections, and runs a transaction's work up to this many more times
-     * after a deadlock or a serialization failure has rolled it back. Each run is a new transaction with its own
+     * after a conflict in this or a called service has rolled it back. Each run is a new transaction with its own
      * timeout. Whatever the work does outside the transaction is repeated too.
      *
      * <p>It does not apply to a joined transaction, after an unconfirmed rollback or commit, while a local

@@ -133,6 +133,7 @@ final class Checkout implements PendingWork {
 
     private void noteWrite() {
         scope.noteWrite();
+        scope.noteProgress();
         Effects.noteCommittedWrite(scope);
     }
 

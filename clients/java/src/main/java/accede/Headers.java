@@ -23,6 +23,8 @@ final class Headers {
     static final String JOINED = "x-accede-joined";
     /** The response header that says, with 1 or 0, whether the request has added work to the transaction. */
     static final String WRITTEN = "x-accede-written";
+    /** Marks a response after a conflict, so that the caller's retries apply if it rolls back. */
+    static final String RETRYABLE = "x-accede-retryable";
     static final Set<String> SAFE_METHODS = Set.of("GET", "HEAD", "OPTIONS", "TRACE");
     private static final long MAX_DEADLINE_MS = 0xffff_ffffL;
 

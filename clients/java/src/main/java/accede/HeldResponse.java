@@ -196,6 +196,9 @@ final class HeldResponse extends HttpServletResponseWrapper {
             container.setHeader(StrictCall.ID_HEADER, scope.callId);
         }
         container.setHeader(Headers.WRITTEN, scope.hasWritten() && !isHarmless ? "1" : "0");
+        if (scope.isRetryable()) {
+            container.setHeader(Headers.RETRYABLE, "1");
+        }
         if (scope.rollBackReason() != null && !isHarmless) {
             container.setHeader(StrictCall.ROLLBACK_ONLY_HEADER, "1");
         }

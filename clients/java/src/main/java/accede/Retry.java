@@ -85,6 +85,7 @@ final class Retry {
                     throw error;
                 }
                 scope.setConflict(false);
+                scope.noteProgress();
                 // The next attempt registers its own.
                 Hook.drop(attempt.commitHooks.stream().filter(scope::withdraw).toList());
             } finally {

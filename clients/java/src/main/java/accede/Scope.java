@@ -9,6 +9,7 @@ import java.util.Objects;
 import java.util.Optional;
 import java.util.Set;
 import java.util.function.Consumer;
+import java.util.function.UnaryOperator;
 
 /**
  * What the threads of one transaction, or of one request in it, share. Whoever creates a scope finishes it, and then
@@ -48,6 +49,7 @@ final class Scope {
     /** Whether {@link #finishRequest} has counted any pending work as a write. */
     private volatile boolean hasCheckedWork;
     private volatile boolean hasConflict;
+    private volatile boolean isRetryable;
     private volatile List<OrmSessions.Session> changedEarlier = List.of();
     private volatile boolean isFinished;
     private volatile boolean isRequestRunning;
@@ -218,6 +220,7 @@ final class Scope {
             synchronized (this) {
                 unansweredCalls.add(call);
             }
+            noteProgress();
         }
         return mayHaveWritten -> noteResponse(call, mayHaveWritten);
     }
@@ -235,6 +238,31 @@ final class Scope {
     void setConflict(boolean isUnresolved) {
         if (xid != null) {
             hasConflict = isUnresolved;
+            if (isUnresolved) {
+                isRetryable = true;
+            }
+        }
+    }
+
+    /**
+     * Whether it or a service that it called has met a conflict, and it has not got past that. Unlike
+     * {@link #hasConflict}, this is no reason for a rollback, so it outlasts an error handler's reads.
+     */
+    boolean isRetryable() {
+        return isRetryable;
+    }
+
+    /** Takes the headers of a call's response. */
+    void noteIfRetryable(UnaryOperator<String> headers) {
+        if (xid != null && Headers.includes(headers.apply(Headers.RETRYABLE), "1")) {
+            isRetryable = true;
+        }
+    }
+
+    /** After a retry or a write, an earlier conflict no longer explains a failure. */
+    void noteProgress() {
+        if (rollBackReason == null) {
+            isRetryable = false;
         }
     }
 

@@ -133,7 +133,7 @@ public final class StrictCall {
      */
     public void check(String method, int status, UnaryOperator<String> headers) {
         boolean isSafe = Headers.SAFE_METHODS.contains(method);
-        noteWritten(isSafe, status >= 400, headers.apply(Headers.WRITTEN));
+        noteReport(isSafe, status >= 400, headers);
         // These redirects say that the request was not handled, and often come from outside the middleware.
         if (status >= 400 || status == 307 || status == 308 || isSafe) {
             return;
@@ -154,8 +154,10 @@ public final class StrictCall {
         noteResponse.accept(mayHaveWritten);
     }
 
-    /** Takes the values of the response's {@link Headers#WRITTEN}. */
-    void noteWritten(boolean isSafeMethod, boolean isError, String written) {
+    /** Takes the headers in which the response says what became of the request. */
+    void noteReport(boolean isSafeMethod, boolean isError, UnaryOperator<String> headers) {
+        String written = headers.apply(Headers.WRITTEN);
+        scope.noteIfRetryable(headers);
         noteResponse.accept(Headers.mayHaveWritten(isSafeMethod, written));
         hasFailedAfterWrite = isError && Headers.includes(written, "1");
     }

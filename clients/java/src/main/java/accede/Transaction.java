@@ -71,7 +71,7 @@ final class Transaction {
         }
         if (objection.isPresent()) {
             rollBack(objection.get(), false);
-            throw RolledBackException.requested(xid, objection.get(), rollback != null && rollback.isRetryable());
+            throw RolledBackException.requested(xid, objection.get(), isRetryable());
         }
         commit(requestCommit);
         return value;
@@ -125,10 +125,14 @@ final class Transaction {
         Hook.settle(xid, hooks, answer.outcome());
     }
 
+    private boolean isRetryable() {
+        return rollback != null && (rollback.isRetryable() || scope.isRetryable());
+    }
+
     /** Whether the work may succeed in a new transaction, after {@link #run} has thrown this. */
     boolean invitesRerun(Exception failure) {
         // An unknown outcome here is that of another transaction, which the work has run.
         boolean isCertain = isUndone && !Retry.hasCause(failure, OutcomeUnknownException.class::isInstance);
-        return isCertain && !isCancellation(failure) && (rollback.isRetryable() || Retry.isConflict(failure));
+        return isCertain && !isCancellation(failure) && (isRetryable() || Retry.isConflict(failure));
     }
 }

@@ -93,6 +93,7 @@ public final class XidClientInterceptor implements ClientInterceptor {
         Consumer<Boolean> noteResponse = scope.noteCall(method.isSafe());
         return closing(listener, (status, headers) -> {
             noteResponse.accept(Headers.mayHaveWritten(method.isSafe(), headers.apply(Headers.WRITTEN)));
+            scope.noteIfRetryable(headers);
             if (!headers.apply(StrictCall.ROLLBACK_ONLY_HEADER).isEmpty()) {
                 StrictCall.fail(scope, method.getFullMethodName(), "status " + status.getCode());
             }
@@ -102,7 +103,7 @@ public final class XidClientInterceptor implements ClientInterceptor {
 
     private <R> ClientCall.Listener<R> ending(StrictCall call, boolean isSafeMethod, ClientCall.Listener<R> listener) {
         return closing(listener, (received, headers) -> {
-            call.noteWritten(isSafeMethod, !received.isOk(), headers.apply(Headers.WRITTEN));
+            call.noteReport(isSafeMethod, !received.isOk(), headers);
             String refusal = received.isOk() ? call.confirm(headers) : null;
             Status status = refusal == null ? received : Status.ABORTED.withDescription(refusal);
             boolean isRollbackOnly = !headers.apply(StrictCall.ROLLBACK_ONLY_HEADER).isEmpty();

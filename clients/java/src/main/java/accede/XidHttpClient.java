@@ -95,6 +95,7 @@ public final class XidHttpClient extends HttpClient {
         Consumer<Boolean> noteResponse = scope.noteCall(Headers.SAFE_METHODS.contains(request.method()));
         return scope.xid == null ? body : response -> {
             noteResponse.accept(StrictCall.mayHaveWritten(request.method(), values(response.headers())));
+            scope.noteIfRetryable(values(response.headers()));
             if (response.headers().firstValue(StrictCall.ROLLBACK_ONLY_HEADER).isPresent()) {
                 StrictCall.fail(scope, StrictCall.name(request.method(), request.uri().toString()),
                         "status " + response.statusCode());

@@ -27,7 +27,7 @@ public @interface GlobalTransaction {
     /** How long the transaction may stay undecided, such as {@code 30s}. It may be a {@code ${placeholder}}. */
     String timeout() default "1m";
 
-    /** How often the method is run again after a deadlock; see {@link accede.Accede#withRetries}. */
+    /** How often the method is run again after a conflict; see {@link accede.Accede#withRetries}. */
     int retries() default 0;
 
     /**

@@ -1,0 +1,98 @@
+"""Conflicts in a called service, after which the caller's `retries` runs the transaction again."""
+
+from __future__ import annotations
+
+from concurrent.futures import Future
+
+from vocabulary import FAIL, A, B, block, call, catch, conflict_once, retry, same, scenario, threads
+from world import Step, World
+
+_READ, _ALLOWED, _BUSY = ["sql", "SELECT 1 FROM entry"], ["respond", 404], ["respond", 409]
+
+
+def _with_retries(*steps: Step) -> Step:
+    return block("transaction_with_retries", *steps)
+
+
+def _runs(world: World, *steps: Step) -> int:
+    """How often a transaction with retries runs these steps."""
+    runs: list[None] = []
+    world.run(_with_retries(world.meanwhile(lambda: runs.append(None)), *steps))
+    return len(runs)
+
+
+def _add(account: str, amount: int) -> Step:
+    """Names no key, so that the statement locks its row before it waits for the row's owner."""
+    return ["sql", f"UPDATE account SET balance = balance + {amount} WHERE id || '' = '{account}'"]
+
+
+def _balances(world: World) -> list[str]:
+    return world.servers.sql("SELECT balance FROM account ORDER BY id").split()
+
+
+@scenario
+def a_conflict_in_a_called_service_is_retried(world: World) -> None:
+    same(_runs(world, A, call(world.own_url, conflict_once(world), B)), 2)
+    same(world.entries(), {"a", "b"})
+
+
+@scenario
+def a_conflict_after_a_write_two_hops_away_is_retried(world: World) -> None:
+    same(_runs(world, A, call(world.own_url, call(world.own_url, B, conflict_once(world)))), 2)
+    same(world.entries(), {"a", "b"})
+
+
+@scenario
+def a_conflict_is_retried_whatever_a_handler_makes_of_it(world: World) -> None:
+    for handler in ([_BUSY], [_READ, FAIL], [_ALLOWED], []):
+        same(_runs(world, call(world.own_url, catch(conflict_once(world)), *handler), FAIL), 2)
+
+
+@scenario
+def an_error_is_not_retried_if_the_called_service_has_overcome_its_conflict(world: World) -> None:
+    same(_runs(world, call(world.own_url, retry(conflict_once(world)), FAIL)), 1)
+    same(_runs(world, call(world.own_url, catch(conflict_once(world)), B, FAIL)), 1)
+
+
+@scenario
+def a_caller_may_repeat_the_call_itself(world: World) -> None:
+    def calls() -> tuple[Step, Step]:
+        return call(world.own_url, catch(conflict_once(world)), _ALLOWED), call(world.own_url, B)
+
+    same(_runs(world, *calls(), FAIL), 1)
+    same((_runs(world, *calls()), world.entries()), (1, {"b"}))
+
+
+@scenario
+def an_order_behind_one_that_rolls_back_commits(world: World) -> None:
+    declined = world.begin()
+    same(world.call(declined, _add("ann", -30)).status, 200)
+    order = threads.submit(world.run, _with_retries(call(world.own_url, _add("ann", 50))))
+    world.await_lock_wait()
+    world.roll_back(declined)
+    same((order.result(), _balances(world)), ([], ["150"]))
+
+
+@scenario
+def the_victim_of_opposite_lock_orders_is_retried(world: World) -> None:
+    # With held sessions, either transaction may become the victim.
+    if world.is_held:
+        return
+    world.servers.sql("INSERT INTO account VALUES ('bob', 100)")
+    other = world.begin()
+    same(world.call(other, _add("ann", 1)).status, 200)
+    crossing: list[Future[None]] = []
+
+    def finish_other() -> None:
+        same(world.call(other, retry(_add("bob", 1))).status, 200)
+        world.commit(other)
+
+    def cross_once() -> None:
+        if not crossing:
+            crossing.append(threads.submit(finish_other))
+            world.await_lock_wait()
+
+    # The second run lets the other transaction finish, or they could deadlock again.
+    await_other = world.meanwhile(lambda: [it.result() for it in crossing])
+    steps = _add("bob", 10), world.meanwhile(cross_once), call(world.own_url, _add("ann", 10))
+    same((world.run(_with_retries(await_other, *steps)), _balances(world)), ([], ["111", "111"]))
