@@ -24,6 +24,7 @@ pub mod postgres;
 mod reader;
 pub mod row_history;
 pub mod savepoint;
+pub mod skip_locked;
 mod slim;
 pub mod sqlite;
 pub mod statement;

@@ -5,17 +5,17 @@ use sqlparser::ast::Statement;
 use super::{
     analysis::{analyse, parse},
     lexer::tokenize,
+    skim::identifier,
 };
 use crate::{
     named::{RowSelection, merge},
     nesting,
+    skip_locked::{self, Syntax},
     statement::{Analysis, TableName, Wait},
     token::{Token, is_keyword_at},
 };
 
 const VERBS: &str = "select insert update delete merge table values";
-/// The clauses that can follow a query's FROM clause.
-const AFTER_SOURCES: &str = "where group having window order limit offset fetch for";
 
 /// A write or a locking read whose effect depends on the rows that it finds.
 #[derive(Debug)]
@@ -130,67 +130,24 @@ impl<'a> Part<'a, '_> {
         while self.is_qualifier(target) {
             target += 2;
         }
-        (0..self.tokens.len())
-            .filter(|&index| self.is(index, "skip") && self.is(index + 1, "locked"))
-            .any(|skip| {
-                self.tokens[skip].depth == self.tokens[0].depth || self.locks_table(skip, target)
-            })
-    }
-
-    /// Whether the subquery whose locking clause ends at `skip` locks the table named at `target`.
-    fn locks_table(&self, skip: usize, target: usize) -> bool {
-        let depth = self.tokens[skip].depth;
-        let start = (0..skip).rfind(|&index| self.tokens[index].depth < depth);
-        let query = (start.unwrap_or(0)..skip).filter(|&index| self.tokens[index].depth == depth);
-        let mut sources = query
-            .clone()
-            .skip_while(|&index| !self.begins_sources(index))
-            .take_while(|&index| !self.is(index, AFTER_SOURCES));
-        let is_target = |&index: &usize| self.is_same(index, target) && self.is_source(index);
-        let Some(table) = sources.find(is_target) else {
-            return false;
-        };
-        let alias = table + if self.is(table + 1, "as") { 2 } else { 1 };
-        // `FOR UPDATE OF` limits the locks to the tables that it lists.
-        let of = query.rev().find(|&index| self.is(index, "of"));
-        of.is_none_or(|of| {
-            let mut listed = (of + 1..skip).filter(|&index| !self.tokens[index].is_symbol(','));
-            listed.any(|index| self.is_same(index, table) || self.is_same(index, alias))
-        })
-    }
-
-    fn begins_sources(&self, index: usize) -> bool {
-        self.is(index, "from") && !self.is(index.wrapping_sub(1), "distinct")
-    }
-
-    /// Whether the name at `index` of a FROM clause is a table's, and not a column's or an alias.
-    fn is_source(&self, index: usize) -> bool {
-        let mut first = index;
-        while first >= 2 && self.is_qualifier(first - 2) {
-            first -= 2;
-        }
-        let is_listed = first.checked_sub(1).is_some_and(|before| {
-            self.begins_sources(before)
-                || self.is(before, "join only")
-                || self.tokens[before].is_symbol(',')
-        });
-        is_listed && !self.is_qualifier(index)
+        let (first, last) = (&self.tokens[0], &self.tokens[self.tokens.len() - 1]);
+        let skipped =
+            skip_locked::tables(&self.sql[first.span.start..last.span.end], Syntax::Postgres);
+        let target = self
+            .tokens
+            .get(target)
+            .map(|token| identifier(self.sql, token));
+        self.outermost("skip")
+            .any(|index| self.is(index + 1, "locked"))
+            || skipped
+                .into_iter()
+                .any(|locked| Some(locked.table.name) == target)
     }
 
     /// Whether a period follows the name at `index`.
     fn is_qualifier(&self, index: usize) -> bool {
         let next = self.tokens.get(index + 1);
         next.is_some_and(|token| token.is_symbol('.'))
-    }
-
-    /// Whether two tokens are the same name, ignoring quotes and case.
-    fn is_same(&self, one: usize, other: usize) -> bool {
-        let name = |index: usize| {
-            let token = self.tokens.get(index)?;
-            Some(self.sql[token.span.clone()].trim_matches('"'))
-        };
-        let names = name(one).zip(name(other));
-        names.is_some_and(|(one, other)| one.eq_ignore_ascii_case(other))
     }
 
     /// Describes a search by its tokens alone. It may overestimate how many rows the condition lists.

@@ -104,7 +104,7 @@ pub fn has_word(text: &str, keywords: &[&str]) -> bool {
 }
 
 /// Returns an identifier token as the catalog stores it: in lowercase unless it is quoted.
-pub(super) fn identifier(text: &str, token: &Token) -> String {
+pub(crate) fn identifier(text: &str, token: &Token) -> String {
     let name = &text[token.span.clone()];
     match token.kind {
         TokenKind::QuotedIdentifier => name[1..name.len() - 1].replace("\"\"", "\""),
