@@ -67,6 +67,18 @@ pub(crate) const UNDO_GRACE: Duration = Duration::from_secs(1);
 /// has a SELECT for each.
 pub(crate) const MAX_NAMED_ROWS: usize = 1_000;
 
+/// Maximum number of a table's undecided rows that SKIP LOCKED passes over. The statement lists
+/// their keys, and must fit into the 16 MiB that MariaDB accepts by default.
+pub(crate) const MAX_SKIPPED_ROWS: usize = 50_000;
+
+/// How many of PostgreSQL's latest transaction ids are searched for the savepoints of running
+/// transactions, before a statement with SKIP LOCKED. The search takes about a millisecond.
+pub(crate) const RECENT_TRANSACTION_IDS: i64 = 2_000;
+
+/// How many transaction ids PostgreSQL is assumed to assign at most between that search and the
+/// statement. A row with a higher id is a frozen one from before the ids wrapped around.
+pub(crate) const FUTURE_TRANSACTION_IDS: i64 = 100_000;
+
 /// Maximum number of rows that one branch can change or lock.
 pub const MAX_ROWS_PER_BRANCH: usize = accede_at::limits::MAX_ROWS_PER_BRANCH;
 

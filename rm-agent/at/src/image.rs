@@ -63,6 +63,23 @@ pub fn split_record(record: &[u8]) -> Result<Vec<(u32, Value)>, ImageError> {
     }
 }
 
+/// The reverse of [`split_record`].
+pub fn join_record<'a>(fields: impl ExactSizeIterator<Item = (u32, &'a Value)>) -> Vec<u8> {
+    // The counts fit, because PostgreSQL has sent them in this format.
+    let mut record = (fields.len() as i32).to_be_bytes().to_vec();
+    for (type_oid, value) in fields {
+        record.extend(type_oid.to_be_bytes());
+        record.extend(
+            value
+                .as_ref()
+                .map_or(-1, |bytes| bytes.len() as i32)
+                .to_be_bytes(),
+        );
+        record.extend(value.iter().flatten());
+    }
+    record
+}
+
 fn take_i32(record: &Bytes, at: &mut usize) -> Result<i32, ImageError> {
     let bytes = record.get(*at..*at + 4).ok_or(ImageError::Malformed)?;
     *at += 4;

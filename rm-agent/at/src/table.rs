@@ -170,6 +170,16 @@ impl Table {
         format!("{}.{}", self.schema, self.name)
     }
 
+    /// A table that has only the columns of this one's primary key.
+    #[must_use]
+    pub fn primary_key_only(&self) -> Self {
+        Self {
+            columns: self.key.iter().map(|&p| self.columns[p].clone()).collect(),
+            key: (0..self.key.len()).collect(),
+            ..Self::default()
+        }
+    }
+
     /// Finds a foreign key whose ON UPDATE action cascades from a column for which `changed` is
     /// true.
     pub fn cascading_keys_for(&self, changed: impl Fn(usize) -> bool) -> Option<&IncomingKey> {

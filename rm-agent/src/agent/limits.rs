@@ -146,6 +146,13 @@ pub(super) const DOOM_WAIT: Duration = Duration::from_secs(1);
 /// agent may have received the order while this one was disconnected.
 pub(super) const HELD_CHECK_EVERY: Duration = Duration::from_secs(2);
 
+/// How long a statement with SKIP LOCKED waits to learn which transactions have committed. Without
+/// a response, it skips their rows too.
+pub(super) const SETTLED_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// How many transactions the agent asks about for such a statement in one request.
+pub(super) const SETTLED_BATCH: usize = 500;
+
 /// How many held branches the agent asks about in one request.
 pub(super) const HELD_CHECK_BATCH: usize = 500;
 

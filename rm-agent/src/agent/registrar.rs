@@ -3,6 +3,7 @@
 
 mod hold;
 mod request;
+mod settled;
 
 pub(super) use request::refused;
 
@@ -173,6 +174,12 @@ impl SessionRegistrar {
         Ok(())
     }
 
+    fn connected_session(&self) -> Option<Session<BranchFrames>> {
+        let session = self.session.borrow().clone()?;
+        let is_connected = matches!(*session.status().borrow(), SessionStatus::Connected { .. });
+        is_connected.then_some(session)
+    }
+
     /// Remembers a registered branch until it reports its outcome.
     fn keep(&self, xid: Xid, branch: u32, withdrawal: Withdrawal) {
         if let Some(registered) = withdrawal.disarm()
@@ -229,6 +236,10 @@ impl Registrar for SessionRegistrar {
         Box::pin(self.check(check, true))
     }
 
+    fn settled<'a>(&'a self, resource: &'a str, xids: &'a [Xid]) -> BoxFuture<'a, Vec<Xid>> {
+        Box::pin(self.ask_settled(resource, xids))
+    }
+
     fn done(&self, xid: Xid, branch: u32) {
         if let Some(taken) = self.take(xid, branch) {
             let xid_bits = xid.as_u64();
@@ -247,13 +258,9 @@ impl Registrar for SessionRegistrar {
     }
 
     fn blocked(&self, xid: Xid) {
-        let session = self.session.borrow().clone();
-        let connected = |session: &Session<BranchFrames>| {
-            matches!(*session.status().borrow(), SessionStatus::Connected { .. })
-        };
         // While disconnected or if the send queue is full, drop the report that the transaction is
         // blocked: it would be stale when sent.
-        if let Some(session) = session.filter(connected)
+        if let Some(session) = self.connected_session()
             && let Ok(slot) = session.try_send_slot()
         {
             let xid_bits = xid.as_u64();

@@ -236,6 +236,14 @@ pub trait Registrar: Send + Sync + 'static {
         self.check_locks(check)
     }
 
+    /// Selects the transactions that are known to undo nothing any more. It is not part of this
+    /// crate's stable API.
+    #[doc(hidden)]
+    fn settled<'a>(&'a self, resource: &'a str, xids: &'a [Xid]) -> BoxFuture<'a, Vec<Xid>> {
+        let _ = (resource, xids);
+        Box::pin(std::future::ready(Vec::new()))
+    }
+
     /// Reports that the local commit is durable. Never blocks, and is resent after a reconnect.
     fn done(&self, xid: Xid, branch: u32);
 

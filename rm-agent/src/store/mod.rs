@@ -16,6 +16,7 @@ pub(crate) mod planning;
 pub(crate) mod pool;
 pub(crate) mod postgres;
 mod reads;
+mod skip_locked;
 pub(crate) mod sqlite;
 pub(crate) mod tables;
 #[cfg(test)]

@@ -186,7 +186,13 @@ impl Dialect for MySql {
         statement: Statement,
         plan: &'c Plan,
     ) -> BoxFuture<'c, Result<Vec<Step<Self>>, Failed>> {
-        Box::pin(connection.run_planned(statement, plan))
+        Box::pin(async move {
+            let (sql, xid) = (statement.sql.as_str(), connection.xid());
+            let filters = connection.pool.skip_filters(sql, xid).await?;
+            connection
+                .run_planned(statement.filtered(filters), plan)
+                .await
+        })
     }
 
     fn collect<'c>(

@@ -33,6 +33,7 @@ pub(crate) mod schema;
 mod server;
 mod session;
 mod shared_read;
+mod skip_locked;
 mod start_check;
 mod triggers;
 mod undone;

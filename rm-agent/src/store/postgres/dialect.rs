@@ -149,7 +149,12 @@ impl Dialect for Postgres {
         statement: Statement,
         plan: &'c Plan,
     ) -> BoxFuture<'c, Result<Vec<Step<Self>>, Failed>> {
-        Box::pin(async move { Ok(connection.run_planned(statement, plan).await?) })
+        Box::pin(async move {
+            let filters = connection.skip_filters(statement.sql.as_str()).await?;
+            Ok(connection
+                .run_planned(statement.filtered(filters), plan)
+                .await?)
+        })
     }
 
     fn collect<'c>(

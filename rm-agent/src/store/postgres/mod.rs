@@ -24,6 +24,7 @@ pub(crate) mod proxied;
 #[cfg(feature = "schema")]
 pub(crate) mod schema;
 mod settings;
+mod skip_locked;
 mod standby;
 mod start_check;
 mod statements;

@@ -336,6 +336,12 @@ impl Registrar for TestRegistrar {
         self.check(check, true)
     }
 
+    fn settled<'a>(&'a self, _: &'a str, xids: &'a [Xid]) -> BoxFuture<'a, Vec<Xid>> {
+        let (locks, mut settled) = (self.locks.lock(), xids.to_vec());
+        settled.retain(|xid| locks.values().all(|(holder, _)| holder != xid));
+        Box::pin(std::future::ready(settled))
+    }
+
     fn done(&self, xid: Xid, branch: u32) {
         self.push(Event::Done(xid, branch));
     }

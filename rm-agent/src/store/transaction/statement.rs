@@ -25,7 +25,7 @@ use crate::store::{
     tables::{fence::FencedTransaction, own_tables::OwnTables},
     xa::transaction::{XaConnection, XaTransaction},
 };
-use crate::{error::Error, limits};
+use crate::{at::skip_locked::Filters, error::Error, limits};
 
 /// The SQL and arguments extracted from the application's query.
 #[derive(Debug)]
@@ -35,6 +35,8 @@ pub(in crate::store) struct Statement<DB: Database> {
     persistent: bool,
     /// Present if the statement is, or is derived from, that of a proxy's client.
     pub(in crate::store) notes: Option<Arc<AnswerNotes>>,
+    /// Applied to the text when it is sent, so that `sql` stays the key of the statement's plan.
+    filters: Option<Arc<Filters>>,
 }
 
 impl<DB: Database<Arguments: Clone>> Clone for Statement<DB> {
@@ -44,6 +46,7 @@ impl<DB: Database<Arguments: Clone>> Clone for Statement<DB> {
             arguments: self.arguments.clone(),
             persistent: self.persistent,
             notes: self.notes.clone(),
+            filters: self.filters.clone(),
         }
     }
 }
@@ -93,6 +96,7 @@ impl<DB: Database> Statement<DB> {
             arguments,
             persistent,
             notes: None,
+            filters: None,
         })
     }
 
@@ -107,6 +111,7 @@ impl<DB: Database> Statement<DB> {
             arguments,
             persistent: true,
             notes: Some(notes),
+            filters: None,
         }
     }
 
@@ -124,12 +129,19 @@ impl<DB: Database> Statement<DB> {
             arguments: Some(arguments),
             persistent: true,
             notes: None,
+            filters: None,
         }
     }
 
     /// Sets whether the driver caches the prepared statement.
     pub(in crate::store) fn cached(self, persistent: bool) -> Self {
         Self { persistent, ..self }
+    }
+
+    /// Makes the statement, and those derived from it, [skip undecided rows](crate::store::skip_locked).
+    pub(in crate::store) fn filtered(self, filters: Option<Filters>) -> Self {
+        let filters = filters.map(Arc::new);
+        Self { filters, ..self }
     }
 
     /// Whether the statement has an argument list, so that the driver prepares and runs it in two
@@ -153,6 +165,7 @@ impl<DB: Database> Statement<DB> {
             arguments: None,
             persistent: self.persistent,
             notes: self.notes.clone(),
+            filters: self.filters.clone(),
         };
         Some(texts.into_iter().map(piece).collect())
     }
@@ -174,6 +187,7 @@ impl<DB: Database> Statement<DB> {
             arguments: (self.has_arguments() || arguments.len() > 0).then_some(arguments),
             persistent: self.persistent,
             notes: self.notes.clone(),
+            filters: self.filters.clone(),
         }
     }
 }
@@ -191,13 +205,17 @@ impl<DB: Database<Arguments: Clone>> Statement<DB> {
             arguments: self.arguments.clone(),
             persistent: false,
             notes: None,
+            filters: None,
         }
     }
 }
 
 impl<DB: Database> Execute<'_, DB> for Statement<DB> {
     fn sql(self) -> SqlStr {
-        self.sql
+        match self.filters {
+            Some(filters) => sqlx::AssertSqlSafe(filters.apply(self.sql.as_str())).into_sql_str(),
+            None => self.sql,
+        }
     }
 
     fn statement(&self) -> Option<&DB::Statement> {
@@ -209,7 +227,8 @@ impl<DB: Database> Execute<'_, DB> for Statement<DB> {
     }
 
     fn persistent(&self) -> bool {
-        self.persistent
+        // A filtered text seldom comes again.
+        self.persistent && self.filters.is_none()
     }
 }
 

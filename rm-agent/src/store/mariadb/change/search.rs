@@ -103,15 +103,8 @@ impl SearchPlan {
     pub(super) fn new(text: &Text<'_>, info: &TableInfo, views: Views) -> Result<Self, Error> {
         let (table, server) = (&info.table, info.server);
         let (write, search) = (text.write, text.write.search);
-        let keys = (views == Views::Written || search.reads_others).then(|| Table {
-            columns: table
-                .key
-                .iter()
-                .map(|&p| table.columns[p].clone())
-                .collect(),
-            key: (0..table.key.len()).collect(),
-            ..Table::default()
-        });
+        let keys =
+            (views == Views::Written || search.reads_others).then(|| table.primary_key_only());
         let locking = text.locking(keys.as_ref().unwrap_or(table))?;
         Ok(Self {
             table: Arc::clone(table),

@@ -50,10 +50,13 @@ impl OpenRecord {
         self.is_settled.store(true, Ordering::Relaxed);
     }
 
+    pub(in crate::store::mariadb) fn tables(&self) -> impl Iterator<Item = &UndoTable> {
+        self.tables.iter().map(|(undo, _)| undo)
+    }
+
     /// Whether the branch has changed any row of the footprint's tables.
     pub(in crate::store::mariadb) fn shares_table(&self, footprint: &Footprint) -> bool {
-        let mut tables = self.tables.iter();
-        tables.any(|(undo, _)| footprint.covers(&undo.name))
+        self.tables().any(|undo| footprint.covers(&undo.name))
     }
 
     pub(super) async fn overlap(

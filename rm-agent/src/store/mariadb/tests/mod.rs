@@ -27,6 +27,7 @@ mod sessions;
 mod settings;
 mod shapes;
 mod sizes;
+mod skip_locked;
 mod snapshots;
 mod strict;
 mod time_zones;

@@ -77,5 +77,5 @@ async fn nowait_and_skip_locked_do_not_wait_for_row_locks() {
         Some(&Event::Checked(xid(1), 1)),
         "without NOWAIT, the lock check may wait"
     );
-    assert!(events.contains(&Event::CheckedAtOnce(xid(2), 5)));
+    assert!(events.contains(&Event::CheckedAtOnce(xid(2), 3)));
 }

@@ -29,6 +29,7 @@ mod savepoints;
 mod settings;
 mod shapes;
 mod sizes;
+mod skip_locked;
 mod standby;
 mod strict;
 mod syntax;
