@@ -178,13 +178,14 @@ fn search(statement: &Scanned<'_>) -> Option<Search> {
     let locks = statement.reader.body.effects.locks_rows;
     let is_search = match () {
         () if tokens.is(0, "update delete merge") => true,
-        () if tokens.is(0, "insert") => keywords.has_exists,
+        () if tokens.is(0, "insert") => keywords.has_exists || keywords.skips_locked,
         () if tokens.is(0, "select") || tokens.is_symbol(0, "(") => locks,
         () => tokens.is(0, "with") && (locks || keywords.writes),
     };
     let joins = keywords.has_source && tokens.is(0, "update delete merge");
     // The row count of a WITH query may differ from that of the write inside it.
-    is_search.then(|| Search::new(keywords.has_list || joins || tokens.is(0, "with")))
+    let is_plural = keywords.has_list || joins || tokens.is(0, "with");
+    is_search.then(|| Search::new(is_plural).skipping_locked(keywords.skips_locked))
 }
 
 /// Classifies a statement if it changes `accede.xid`.
@@ -306,6 +307,9 @@ fn combine(first: Statement, second: Statement) -> Statement {
         (Irreversible(refusal) | Standalone(refusal), _)
         | (_, Irreversible(refusal) | Standalone(refusal)) => Irreversible(refusal),
         (Copy, _) | (_, Copy) => Copy,
+        (Search(search), _) | (_, Search(search)) if search.skips_locked() => {
+            Search(accede_proxy_wire::Search::new(true).skipping_locked(true))
+        }
         (Search(_), _) | (_, Search(_)) => Search(accede_proxy_wire::Search::new(true)),
         (Work, _) | (_, Work) => Work,
         (Lock(first), Lock(second)) => Lock([first, second].concat()),

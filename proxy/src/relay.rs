@@ -2,6 +2,7 @@
 //! branches.
 
 mod pipes;
+mod skip_locked;
 
 use std::sync::atomic::Ordering;
 
@@ -194,6 +195,10 @@ impl<'a> Relay<'a> {
             }
             if let Some((scope, has_changes)) = self.session.check_wanted() {
                 Box::pin(self.commit(scope, has_changes, false)).await?;
+                continue;
+            }
+            if let Some(sql) = self.session.rewrite_wanted() {
+                Box::pin(self.skip_undecided(&sql)).await;
                 continue;
             }
             if let Some(names) = self.session.lock_wanted() {

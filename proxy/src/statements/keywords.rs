@@ -20,6 +20,8 @@ pub(crate) struct Keywords<'a> {
     /// One of those or MERGE follows a parenthesis, as in a WITH query.
     pub(crate) has_inner_write: bool,
     pub(crate) has_exists: bool,
+    /// The statement contains SKIP LOCKED.
+    pub(crate) skips_locked: bool,
     /// The statement contains CONCURRENTLY.
     pub(crate) is_concurrent: bool,
     /// The statement contains IN, ANY, SOME or OR.
@@ -59,6 +61,7 @@ impl<'a> Keywords<'a> {
         self.only_reads |= self.previous[0].is_none() && is(&["select"]);
         self.only_reads &= !is(&["share", "into"]);
         self.has_exists |= is(&["exists"]);
+        self.skips_locked |= is(&["locked"]) && previous.is("skip");
         self.is_concurrent |= is(&["concurrently"]);
         self.has_source |= is(&["from", "using"]) && !previous.is("delete");
         self.has_list |= is(&["in", "any", "some", "or"]);

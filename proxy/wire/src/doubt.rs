@@ -27,6 +27,7 @@ pub struct Search {
     is_plural: bool,
     /// The statement is a locking read, and no write.
     pub(crate) only_locks: bool,
+    skips_locked: bool,
     sql: Bytes,
     /// The parameter types, as Parse and ParameterDescription list them.
     pub(crate) types: Bytes,
@@ -55,6 +56,21 @@ impl Search {
             only_locks: true,
             ..self
         }
+    }
+
+    /// Sets whether the statement has SKIP LOCKED.
+    #[must_use]
+    pub fn skipping_locked(self, skips_locked: bool) -> Self {
+        Self {
+            skips_locked,
+            ..self
+        }
+    }
+
+    /// Whether the statement has SKIP LOCKED.
+    #[must_use]
+    pub fn skips_locked(&self) -> bool {
+        self.skips_locked
     }
 
     /// The statement's text.

@@ -8,6 +8,7 @@ mod losses;
 mod output;
 mod server;
 mod shortcut;
+mod skip;
 mod state;
 
 use std::collections::VecDeque;
@@ -16,7 +17,7 @@ use accede_proto::Xid;
 use bytes::{Buf as _, BytesMut};
 
 pub use self::commit::Rows;
-use self::{begin::Begin, commit::Commit, held::Held, shortcut::Shortcut};
+use self::{begin::Begin, commit::Commit, held::Held, shortcut::Shortcut, skip::Skip};
 pub(crate) use self::{client::large_objects, output::REFUSED};
 use crate::{
     Client, Doubt, ErrorResponse, Rules, Scope, limits,
@@ -149,6 +150,7 @@ impl Rest {
 ///    Do the same for a transaction from [`check_wanted`](Self::check_wanted), unless
 ///    [`take_failure`](Self::take_failure) shows that its commit has already failed.
 /// 3. If [`lock_wanted`](Self::lock_wanted) returns names, look at those tables, and start over.
+///    Also start over after answering [`rewrite_wanted`](Self::rewrite_wanted).
 /// 4. Write the output in [`io`](Self::io), and read the input that the session wants.
 #[derive(Debug)]
 pub struct Session<R> {
@@ -174,6 +176,7 @@ pub struct Session<R> {
     held: Held,
     commit: Option<Commit>,
     shortcut: Option<Shortcut>,
+    skip: Skip,
     lock: Lock,
     losses: Vec<Loss>,
     /// The client has sent a write since the last ReadyForQuery, so an error fails that write.
@@ -219,6 +222,7 @@ impl<R: Rules> Session<R> {
             held: Held::default(),
             commit: None,
             shortcut: None,
+            skip: Skip::None,
             lock: Lock::None,
             losses: Vec::new(),
             has_sent_write: false,

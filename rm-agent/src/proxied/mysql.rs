@@ -11,6 +11,7 @@ use crate::{
     Error,
     at::{
         mysql::{lexer, text},
+        skip_locked::{self, Syntax},
         statement::Unsupported,
         token::{TokenKind, too_many_tokens},
     },
@@ -29,6 +30,12 @@ fn refusal(found: impl Into<Unsupported>) -> Error {
 /// If the text is malformed.
 pub fn normalize(sql: &[u8], ansi_quotes: bool) -> Result<Cow<'_, str>, Error> {
     text::normalize(sql, ansi_quotes).map_err(refusal)
+}
+
+/// Whether a text in normal form has a query with SKIP LOCKED.
+#[must_use]
+pub fn skips_locked(sql: &str) -> bool {
+    !skip_locked::tables(sql, Syntax::MySql).is_empty()
 }
 
 /// Visits the tokens of a text in normal form, each with its position and the number of brackets

@@ -201,7 +201,7 @@ impl Session<'_> {
         .await?;
         let ran = lend!(self, loan => loan.run(work));
         let has_run = !matches!(&ran, Err(Failure::Statement(error)) if !error.is_own());
-        if !is_open && piece.kind == Kind::Write && has_run {
+        if !is_open && piece.kind == Kind::Write && has_run && self.scope != Scope::Local {
             self.count_commit(&ran);
         }
         let ran = self.settle(ran, is_open).await;

@@ -5,7 +5,7 @@
 //! procedure cannot, because each of its statements must commit by itself, so it only waits before.
 
 use accede_proxy_wire::mysql::{Error, Malformed, Response, answer, packet, status};
-use accede_rm_agent::proxied::mysql::Ordinary;
+use accede_rm_agent::proxied::mysql::{Ordinary, skips_locked};
 use bytes::{Bytes, BytesMut};
 
 use super::{Session, branch::lend, remnants::mentions, row_count::RowCount, statement::Request};
@@ -54,15 +54,18 @@ impl Session<'_> {
         piece: &Piece,
         request: &mut Request,
     ) -> Result<bool, Failure> {
-        if piece.kind == Kind::Query && self.may_lock_undecided(sql).await? {
+        let is_pending_write = piece.kind == Kind::Write && self.is_open().await?;
+        if self.may_lock_undecided(sql, &piece.kind).await? {
             let is_refusal =
                 |error: &Error| error.is_own() && ["0A000", "42S02"].contains(&&*error.state);
             match self.run_in_agent(sql, piece, request).await {
                 Err(Failure::Statement(error)) if is_refusal(&error) => {}
-                ran => return ran.map(|()| true),
+                ran => {
+                    self.has_plain_work |= is_pending_write && ran.is_ok();
+                    return ran.map(|()| true);
+                }
             }
         }
-        let is_pending_write = piece.kind == Kind::Write && self.is_open().await?;
         let known = Known {
             sql: Some(sql),
             is_atomic: match &piece.kind {
@@ -77,11 +80,19 @@ impl Session<'_> {
         Ok(response.error.is_none())
     }
 
-    /// Whether a locking read covers a table with undecided rows. Only the agent can tell then
-    /// which rows it returns.
-    async fn may_lock_undecided(&mut self, sql: &str) -> Result<bool, Failure> {
+    /// Whether a locking read, or a write with SKIP LOCKED, covers a table with undecided rows. Only the
+    /// agent can tell then which rows it returns, or skip them.
+    async fn may_lock_undecided(&mut self, sql: &str, kind: &Kind) -> Result<bool, Failure> {
+        let skips = matches!(kind, Kind::Query | Kind::Write) && skips_locked(sql);
+        if !skips && *kind != Kind::Query {
+            return Ok(false);
+        }
         let mut ordinary = Ordinary::new(self.work(sql, None).await?, true);
-        let meets = lend!(self, loan => loan.meets_undecided(&mut ordinary));
+        let meets = match skips {
+            // If it were relayed, it would wait for a branch that commits while it runs.
+            true => lend!(self, loan => loan.may_meet_undecided(&mut ordinary)),
+            false => lend!(self, loan => loan.meets_undecided(&mut ordinary)),
+        };
         let is_open = self.is_open().await?;
         self.settle(meets, is_open).await
     }

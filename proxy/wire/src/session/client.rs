@@ -4,6 +4,7 @@ use super::{
     Lock, Rest, Session, Status,
     begin::{self, Begin},
     commit::Trigger,
+    skip::Rewrite,
 };
 use crate::{
     ErrorResponse, Rules, Scope, Search, Statement, codes, guard, limits,
@@ -171,6 +172,11 @@ impl<R: Rules> Session<R> {
             Statement::Isolated(level, statement) => (Some(level), *statement),
             statement => (None, statement),
         };
+        let rewrite = match self.take_rewrite(header, &statement) {
+            Rewrite::Pending => return Ok(Verdict::Wait),
+            Rewrite::Failed(error) => return Ok(self.refuse(tag, &error)),
+            rewrite => rewrite,
+        };
         let label = match &statement {
             Statement::LabeledWrite(label) => Some(*label),
             Statement::Search(search) => Some(target::of(search.sql())),
@@ -271,6 +277,7 @@ impl<R: Rules> Session<R> {
             None if runs => Effect::Ran(statement),
             None => Effect::None,
         };
+        let is_rewritten = self.send_rewritten(header, &rewrite);
         self.is_unsynced = !ends_with_ready(tag);
         self.expect(tag, Owner::Client, effect);
         if tag == PARSE && self.is_involved() {
@@ -280,7 +287,11 @@ impl<R: Rules> Session<R> {
             self.send_state_query(header);
             return Ok(Verdict::Drop);
         }
-        Ok(Verdict::Pass)
+        Ok(if is_rewritten {
+            Verdict::Drop
+        } else {
+            Verdict::Pass
+        })
     }
 
     /// Returns `None` if the client's COMMIT goes to the server as it is.

@@ -16,6 +16,7 @@ mod pauses;
 mod roles;
 mod searches;
 mod shortcut;
+mod skip_locked;
 pub(crate) mod waits;
 
 use std::{collections::BTreeSet, pin::Pin, sync::Arc, time::Duration};

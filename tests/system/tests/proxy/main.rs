@@ -32,6 +32,7 @@ mod safety;
 mod schema;
 mod servers;
 mod shortcuts;
+mod skip_locked;
 mod skipped;
 mod stale;
 mod standby;

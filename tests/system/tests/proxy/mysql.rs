@@ -9,6 +9,7 @@ mod losses;
 mod ordinary;
 mod relay;
 mod remnants;
+mod skip_locked;
 mod state;
 mod transactions;
 

@@ -142,6 +142,17 @@ impl Loan {
         ordinary.shares_table(&self.pool, &listing).await
     }
 
+    /// Like [`meets_undecided`](Self::meets_undecided), but also true if a branch may be about to commit.
+    ///
+    /// # Errors
+    /// If the agent's own connection fails.
+    pub async fn may_meet_undecided(
+        &self,
+        ordinary: &mut Ordinary<'_>,
+    ) -> Result<bool, sqlx::Error> {
+        Ok(self.meets_undecided(ordinary).await? || self.may_meet_branch(ordinary).await?)
+    }
+
     /// Whether the statement gives its keys and is likely to meet a branch. A first listing would then
     /// only confirm that its rows must be found.
     async fn is_contended_by_key(&self, ordinary: &mut Ordinary<'_>) -> Result<bool, sqlx::Error> {
@@ -174,10 +185,7 @@ impl Loan {
         &mut self,
         ordinary: &mut Ordinary<'_>,
     ) -> Result<(), sqlx::Error> {
-        if !self.is_contended_by_key(ordinary).await?
-            && !self.meets_undecided(ordinary).await?
-            && !self.may_meet_branch(ordinary).await?
-        {
+        if !self.is_contended_by_key(ordinary).await? && !self.may_meet_undecided(ordinary).await? {
             return Ok(());
         }
         if ordinary.work.is_in_transaction || !ordinary.work.autocommits {

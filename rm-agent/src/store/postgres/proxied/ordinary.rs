@@ -5,7 +5,7 @@
 //! already committed its undo record. Only if there is such a record is the coordinator asked.
 //! Logins and other ordinary writes thus continue while it is down.
 
-use sqlx::{AssertSqlSafe, Postgres};
+use sqlx::{AssertSqlSafe, Postgres, postgres::PgRow};
 
 use super::{
     Connection, Local, Proxied, Rows, Scope, commit::committing, kinds, request, unless_canceled,
@@ -162,9 +162,18 @@ impl Local<'_> {
 impl Proxied {
     /// Runs the [`undecided::query`] for `condition` and then the SQL `then`, and returns the XIDs.
     async fn undecided(&self, condition: String, then: &str) -> Result<Vec<i64>, Error> {
+        let query = undecided::query(&condition, self.has_checkpoint());
+        let rows = self.read_records(format!("{query}; {then}")).await?;
+        Ok(undecided::xids(&rows))
+    }
+
+    pub(super) fn has_checkpoint(&self) -> bool {
         let facts = self.facts.get();
-        let has_checkpoint = facts.is_some_and(|facts| facts.checkpoints.is_some());
-        let sql = format!("{}; {then}", undecided::query(&condition, has_checkpoint));
+        facts.is_some_and(|facts| facts.checkpoints.is_some())
+    }
+
+    /// Runs queries that look for undecided rows.
+    pub(super) async fn read_records(&self, sql: String) -> Result<Vec<PgRow>, Error> {
         let ask = async || {
             // Avoid the phase-two connections, which may be waiting for the client's rows.
             let mut catalog = self.catalog().await?;
@@ -179,7 +188,7 @@ impl Proxied {
                 (rows, catalog) = ask().await?;
             }
             let rows = rows.map_err(Error::database(undecided::LOOKING))?;
-            self.release(catalog).await.map(|()| undecided::xids(&rows))
+            self.release(catalog).await.map(|()| rows)
         };
         with_catalog_timeout(self.pool.lock_wait(), read).await
     }

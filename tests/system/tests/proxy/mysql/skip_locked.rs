@@ -1,0 +1,33 @@
+//! SKIP LOCKED passes over undecided rows, so that one such job does not stop a queue.
+
+use anyhow::Result;
+
+use super::{Fixture, client::integer};
+
+const NEXT: &str =
+    "SELECT product FROM stock WHERE count > 0 ORDER BY product LIMIT 1 FOR UPDATE SKIP LOCKED";
+
+#[tokio::test]
+async fn workers_claim_the_next_decided_row_with_and_without_an_xid() -> Result<()> {
+    let f = Fixture::new(&[]).await?;
+    let owner = f.undecided().await?;
+    let claim = format!("UPDATE stock s JOIN ({NEXT}) n USING (product) SET s.count = 0");
+    for (scope, product) in [("local".to_owned(), 2), (f.begin().await?.to_string(), 3)] {
+        let mut worker = f.client_in(scope).await?;
+        let prepared = worker.prepare(&NEXT.replace("LIMIT 1", "LIMIT ?")).await?;
+        for with_types in [true, false] {
+            let answer = worker.execute(prepared, &[integer(1)], with_types).await?;
+            assert_eq!(answer.rows, [[0, 0, product, 0, 0, 0]]);
+        }
+        worker.run("BEGIN").await?;
+        assert_eq!(worker.value(NEXT).await?, product.to_string());
+        assert_eq!(worker.run(&claim).await?.counts, [[1, 0]]);
+        worker.run("ROLLBACK").await?;
+        assert_eq!(worker.run(&claim).await?.counts, [[1, 0]]);
+    }
+    let mut worker = f.client_in("local").await?;
+    assert!(worker.run(NEXT).await?.rows.is_empty());
+    f.commit(owner).await?;
+    assert_eq!(worker.value(NEXT).await?, "1");
+    Ok(())
+}
