@@ -11,7 +11,7 @@ use std::{
 pub use affected::Affected;
 
 use super::{
-    statement::TableName,
+    statement::{LockStrength, TableName},
     table::{IncomingKey, ReferentialAction, Table, is_same_column},
 };
 use crate::error::Error;
@@ -39,6 +39,15 @@ impl Effect {
             };
             Some((key, effect))
         })
+    }
+
+    /// The lock to take on the rows of `table` before this change. If the change cascades further,
+    /// no new row may come to reference them.
+    pub fn lock_strength(&self, table: &Table) -> LockStrength {
+        match (self, self.cascading_keys(table).next()) {
+            (Self::Update(_), None) => LockStrength::NoKeyUpdate,
+            _ => LockStrength::Update,
+        }
     }
 
     fn action(&self, table: &Table, key: &IncomingKey) -> ReferentialAction {

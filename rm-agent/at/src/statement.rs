@@ -80,11 +80,32 @@ pub struct LockingRead {
     pub expected: Expected,
     pub uses: Uses,
     pub wait: Wait,
+    /// It has `FOR KEY SHARE`, which does not keep an undo from changing the other columns.
+    pub locks_only_keys: bool,
     /// The offset in the text, right after the select list, at which the agent adds its own output
     /// columns.
     pub select_list_end: usize,
     /// Where the statement ends, before a semicolon.
     pub end: usize,
+}
+
+/// The lock that a write takes on a row in PostgreSQL. InnoDB makes no such difference.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum LockStrength {
+    /// For an UPDATE that changes no key. Other transactions can still reference the row.
+    NoKeyUpdate,
+    /// For a DELETE, or an UPDATE of a key. It also conflicts with the check of a foreign key.
+    Update,
+}
+
+impl LockStrength {
+    /// The clause of a SELECT that takes this lock.
+    pub const fn sql(self) -> &'static str {
+        match self {
+            Self::NoKeyUpdate => "FOR NO KEY UPDATE",
+            Self::Update => "FOR UPDATE",
+        }
+    }
 }
 
 /// The kind of a write statement.

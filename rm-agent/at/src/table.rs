@@ -152,6 +152,8 @@ pub struct Table {
     pub outgoing: Vec<OutgoingKey>,
     /// Columns that undo records always hold, in addition to those of `key` and `unique`.
     pub recorded: Vec<usize>,
+    /// On MariaDB and MySQL, `key` is the index named PRIMARY, not a unique index that replaces it.
+    pub has_primary_index: bool,
     /// On MariaDB and MySQL, the part of the table that makes changes exact only in UTC.
     pub needs_utc: Option<String>,
     /// PostgreSQL: columns whose type can output a value that it rejects as input, which an undo

@@ -71,6 +71,7 @@ impl Reader<'_> {
                 of,
                 wait,
                 top_level,
+                only_keys: self.word_at(start + 1, "KEY"),
             },
             at,
         ))
@@ -127,6 +128,7 @@ impl Reader<'_> {
                 .map(|lock| lock.wait)
                 .max()
                 .unwrap_or(Wait::Block),
+            locks_only_keys: locks.iter().any(|lock| lock.only_keys),
             select_list_end: self.tokens[from].span.start,
             end: self.end(),
         }))
@@ -138,6 +140,7 @@ pub(crate) struct LockingClause {
     of: Vec<String>,
     wait: Wait,
     top_level: bool,
+    only_keys: bool,
 }
 
 fn lock_advice(part: &str) -> Unsupported {

@@ -7,7 +7,7 @@
 use std::fmt::Write as _;
 
 use crate::{
-    statement::{LockingRead, WriteKind, WriteStatement},
+    statement::{LockStrength, LockingRead, WriteKind, WriteStatement},
     table::{Table, quote, quote_qualified, text_form},
 };
 
@@ -284,16 +284,15 @@ fn push_locking_read(
     let order: Vec<String> = key_of(table)
         .map(|column| format!("{reference}.{column}"))
         .collect();
-    // An UPDATE of a unique column needs FOR UPDATE instead of FOR NO KEY UPDATE. Taking that lock
-    // now avoids a later upgrade, which can deadlock.
-    let strength = if statement.kind == WriteKind::Delete || assigns_unique(statement, table) {
-        "UPDATE"
-    } else {
-        "NO KEY UPDATE"
+    // Only the values show whether an UPDATE changes a key: ORMs assign one the value that it has.
+    // So the UPDATE itself upgrades the lock if it needs to.
+    let strength = match statement.kind {
+        WriteKind::Delete => LockStrength::Update.sql(),
+        _ => LockStrength::NoKeyUpdate.sql(),
     };
     let _ = write!(
         text,
-        "ORDER BY {} FOR {strength} OF {reference}",
+        "ORDER BY {} {strength} OF {reference}",
         order.join(", ")
     );
 }
@@ -318,19 +317,6 @@ fn push_returning(text: &mut String, sql: &str, statement: &WriteStatement) {
     }
     text.push_str(&sql[from..list.end]);
     text.push_str("\n, ");
-}
-
-fn assigns_unique(statement: &WriteStatement, table: &Table) -> bool {
-    let assigned: Vec<usize> = statement
-        .assigned
-        .iter()
-        .filter_map(|name| table.column(name))
-        .collect();
-    let unique = table.unique.iter();
-    let unique = unique.flat_map(|index| index.columns.iter().chain(&index.depends_on));
-    unique
-        .chain(&table.key)
-        .any(|column| assigned.contains(column))
 }
 
 /// Rewrites a locking SELECT so that it returns the locked rows' images after

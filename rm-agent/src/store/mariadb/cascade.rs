@@ -14,6 +14,7 @@ use crate::{
         cascade::{Affected, Cascade},
         image::RowImage,
         mysql::{NO_LIMIT, quote, quote_qualified},
+        statement::LockStrength,
         table::Table,
     },
     store::{
@@ -42,6 +43,7 @@ impl Cascading for MySql {
         connection: &'c mut MySqlConnection,
         table: &'c Table,
         rows: &'c [RowImage],
+        _: LockStrength,
     ) -> BoxFuture<'c, Result<Vec<RowImage>, sqlx::Error>> {
         Box::pin(async move {
             let found = read_by_key(connection, table, rows).await?;
@@ -53,6 +55,7 @@ impl Cascading for MySql {
         connection: &'c mut MySqlConnection,
         link: Link<'c>,
         parents: &'c [RowImage],
+        _: LockStrength,
     ) -> BoxFuture<'c, Result<Vec<RowImage>, sqlx::Error>> {
         Box::pin(referencing(connection, link, parents))
     }

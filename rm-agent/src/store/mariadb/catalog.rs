@@ -324,6 +324,7 @@ async fn read_indexes(
     .fetch_all(connection)
     .await?;
     let promoted = promoted_index(&rows, table, columns)?;
+    table.has_primary_index = promoted.is_none();
     for row in &rows {
         let mut index = required(row, 0)?;
         // Call the unique index that replaces a missing primary key `PRIMARY`, so that the row

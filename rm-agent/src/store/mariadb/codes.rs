@@ -20,6 +20,7 @@ pub(super) const DISK_FULL: u16 = 1021;
 pub(super) const DUP_ENTRY: u16 = 1062;
 pub(super) const ERROR_DURING_COMMIT: u16 = 1180;
 pub(super) const HOST_IS_BLOCKED: u16 = 1129;
+pub(super) const KEY_DOES_NOT_EXITS: u16 = 1176;
 pub(super) const LOCK_DEADLOCK: u16 = 1213;
 pub(super) const LOCK_NOWAIT: u16 = 3572;
 pub(super) const LOCK_TABLE_FULL: u16 = 1206;

@@ -251,7 +251,12 @@ impl Dialect for MySql {
         let changed = matches!(Error::from_sqlx(error), Some(Error::TableChanged { .. }))
             || matches!(
                 error_number(error),
-                Some(codes::BAD_FIELD | codes::WRONG_VALUE_COUNT_ON_ROW | codes::NO_SUCH_TABLE)
+                Some(
+                    codes::BAD_FIELD
+                        | codes::KEY_DOES_NOT_EXITS
+                        | codes::WRONG_VALUE_COUNT_ON_ROW
+                        | codes::NO_SUCH_TABLE
+                )
             );
         if changed {
             pool.planner().forget();

@@ -401,8 +401,21 @@ impl Planner {
 /// The query that reads and locks whole rows. It sees their latest versions, regardless of the
 /// transaction's snapshot.
 pub(super) fn read_sql(table: &Table, condition: &str) -> String {
+    read_with_hint(table, "", condition)
+}
+
+/// Like [`read_sql`], for a condition on the primary key. In a small table, the server would rather
+/// scan all rows or an index that covers them, and lock whatever it scans.
+pub(super) fn read_by_key_sql(table: &Table, condition: &str) -> String {
+    match table.has_primary_index {
+        true => read_with_hint(table, " FORCE INDEX (PRIMARY)", condition),
+        false => read_sql(table, condition),
+    }
+}
+
+fn read_with_hint(table: &Table, hint: &str, condition: &str) -> String {
     format!(
-        "SELECT {} FROM {} WHERE {condition} {NO_LIMIT} FOR UPDATE",
+        "SELECT {} FROM {}{hint} WHERE {condition} {NO_LIMIT} FOR UPDATE",
         images::outputs(table).join(", "),
         quote_qualified(&table.schema, &table.name),
     )

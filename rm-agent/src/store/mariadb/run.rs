@@ -119,7 +119,7 @@ pub(super) async fn read_by_key(
     let keys = RowKeys::of(table, rows);
     let mut arguments = MySqlArguments::default();
     keys.bind(&mut arguments)?;
-    let sql = super::plan::read_sql(table, &keys.condition(None));
+    let sql = super::plan::read_by_key_sql(table, &keys.condition(None));
     let reading = Statement::own(sql, arguments);
     let found = read_images(connection, reading, table).await?;
     Ok(found

@@ -41,7 +41,7 @@ pub(in crate::store) enum OnLocked {
 }
 
 impl OnLocked {
-    /// The words that follow `FOR UPDATE`.
+    /// The words that follow a locking clause such as `FOR UPDATE`.
     pub(in crate::store) const fn sql(self) -> &'static str {
         match self {
             Self::Wait => "",

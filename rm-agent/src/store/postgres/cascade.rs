@@ -16,6 +16,7 @@ use crate::{
         cascade::Cascade,
         image::RowImage,
         postgres::rewrite::{TwoStepDelete, image},
+        statement::LockStrength,
         table::{Table, quote, quote_qualified},
         undo::Changes,
     },
@@ -70,16 +71,23 @@ impl Cascading for Postgres {
         connection: &'c mut PgConnection,
         table: &'c Table,
         rows: &'c [RowImage],
+        strength: LockStrength,
     ) -> BoxFuture<'c, Result<Vec<RowImage>, sqlx::Error>> {
-        Box::pin(read(connection, (table, rows), None))
+        Box::pin(read(connection, (table, rows), None, strength))
     }
 
     fn referencing<'c>(
         connection: &'c mut PgConnection,
         link: Link<'c>,
         parents: &'c [RowImage],
+        strength: LockStrength,
     ) -> BoxFuture<'c, Result<Vec<RowImage>, sqlx::Error>> {
-        Box::pin(read(connection, (link.parent, parents), Some(link)))
+        Box::pin(read(
+            connection,
+            (link.parent, parents),
+            Some(link),
+            strength,
+        ))
     }
 
     fn write<'c>(
@@ -100,6 +108,7 @@ async fn read(
     connection: &mut PgConnection,
     (parent, rows): (&Table, &[RowImage]),
     link: Option<Link<'_>>,
+    strength: LockStrength,
 ) -> Result<Vec<RowImage>, sqlx::Error> {
     let name = |table: &Table| quote_qualified(&table.schema, &table.name);
     let (table, alias, join) = match link {
@@ -134,11 +143,12 @@ async fn read(
         .map(|c| format!("accede_parent.{}", quote(c)))
         .collect();
     let sql = format!(
-        "SELECT {} FROM {} AS accede_parent {join} WHERE ({}) IN (VALUES {}) FOR UPDATE OF {alias}",
+        "SELECT {} FROM {} AS accede_parent {join} WHERE ({}) IN (VALUES {}) {} OF {alias}",
         image(table, alias),
         name(parent),
         columns.join(", "),
         keys.join(", "),
+        strength.sql(),
     );
     let mut found = Vec::new();
     let read = Statement::own(for_table(sql, parent, ()), arguments).cached(persists(connection));

@@ -71,6 +71,8 @@ pub(in crate::store) enum Plan {
         tables: Vec<Arc<Table>>,
         wait: Wait,
         misses: Misses,
+        /// See [`LockingRead::locks_only_keys`].
+        locks_only_keys: bool,
     },
     /// A write, rewritten to return the changed rows' images in its last columns.
     Write(Box<WritePlan>),
@@ -363,6 +365,7 @@ impl Planning<'_> {
             tables,
             wait: read.wait,
             misses: Misses::new(read.expected),
+            locks_only_keys: read.locks_only_keys,
         })
     }
 

@@ -106,6 +106,7 @@ impl AtConnection {
             tables,
             wait,
             misses,
+            ..
         } = plan
         else {
             return Ok(Vec::new());

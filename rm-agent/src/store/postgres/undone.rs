@@ -119,6 +119,10 @@ fn snapshot_in(row: &PgRow) -> Option<Snapshot> {
 fn note(basis: &mut Basis, plan: &Plan, query: Option<&SqlStr>) {
     match plan {
         Plan::Command | Plan::Setting(_) => {}
+        Plan::Locking {
+            locks_only_keys: true,
+            ..
+        } => note(basis, &Plan::Read, query),
         Plan::Read | Plan::Locking { .. } => {
             basis.note_select(matches!(plan, Plan::Read), query);
             basis.assigned.extend(query.is_none().then(|| "".into()));

@@ -246,6 +246,19 @@ impl<DB: TestDatabase> Fixture<DB> {
         <DB as PhaseTwo>::roll_back(&self.pool, key, true, UndoPolicy::Check).await
     }
 
+    /// Repeats the undo of a first branch while it fails, as the coordinator does.
+    pub(in crate::store) async fn roll_back_patiently(
+        &self,
+        xid: Xid,
+    ) -> Result<(), PhaseTwoError> {
+        loop {
+            match self.roll_back(xid, 1).await {
+                Err(PhaseTwoError::Failed { .. }) => {}
+                result => return result,
+            }
+        }
+    }
+
     pub(in crate::store) async fn roll_back_by(
         &self,
         xid: Xid,

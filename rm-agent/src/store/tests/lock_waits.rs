@@ -10,7 +10,7 @@ use super::{
     xa::{SOON, Server, TAKE, XaFixture},
     xid,
 };
-use crate::{limits, store::phase_two::finish::PhaseTwoError};
+use crate::limits;
 
 fn take(product: i64) -> String {
     format!("UPDATE stock SET count = count - 1 WHERE product = {product}")
@@ -102,14 +102,28 @@ pub(super) async fn undo_holds_no_row_while_it_waits_for_another<DB: Server>() {
                 .expect("the undo waits, and holds no row");
             application.rollback().await.expect("releases its row");
         };
-        // The coordinator repeats an order that has waited in vain.
-        let undo = async {
-            while let Err(error) = f.roll_back(xid, 1).await {
-                assert!(matches!(error, PhaseTwoError::Failed { .. }), "{error}");
-            }
-        };
-        tokio::join!(finish_application, undo);
+        let ((), undone) = tokio::join!(finish_application, f.roll_back_patiently(xid));
+        assert_eq!(undone, Ok(()));
         assert_eq!(f.dumps(&["account", "stock"]).await, before);
         f.registrar.release();
     }
+}
+
+/// On InnoDB, the check of a foreign key locks only the entry in the index that it references.
+pub(super) async fn undo_locks_only_its_own_rows_and_none_of_their_unchanged_keys<DB: Server>() {
+    let tables = "CREATE TABLE line (code VARCHAR(20), FOREIGN KEY (code) REFERENCES stock (code));
+                  INSERT INTO stock VALUES (4, 40, 'd'), (5, 50, 'e')";
+    let f = Fixture::<DB>::new(&format!("{STOCK} {tables}")).await;
+    let before = f.dump("stock").await;
+    let mut application = f.pool.begin_plain().await.expect("begins");
+    for sql in ["INSERT INTO line VALUES ('a')", &take(3)] {
+        run(&mut application, sql).await.expect("locks");
+    }
+    let write = "UPDATE stock SET count = 0, code = 'a' WHERE product = 1";
+    // The undo reads so many of the table's rows that a scan would be cheaper.
+    let writes = [write, &take(2), &take(4), &take(5)];
+    f.branch(xid(1), &writes).await.expect("commits");
+    assert_eq!(f.roll_back(xid(1), 1).await, Ok(()));
+    application.rollback().await.expect("releases its rows");
+    assert_eq!(f.dump("stock").await, before);
 }

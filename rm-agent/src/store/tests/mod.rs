@@ -273,6 +273,7 @@ macro_rules! on_servers {
             }
             lock_waits {
                 undo_holds_no_row_while_it_waits_for_another,
+                undo_locks_only_its_own_rows_and_none_of_their_unchanged_keys,
                 xa_queue_that_moves_outlasts_the_wait_limit,
             }
             relay { relay_keeps_key_order_when_a_message_commits_late }

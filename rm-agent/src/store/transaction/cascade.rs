@@ -15,6 +15,7 @@ use crate::{
     at::{
         cascade::{Affected, Cascade, Effect},
         image::RowImage,
+        statement::LockStrength,
         table::{IncomingKey, Table},
         undo::{Changes, RowChange, identity},
     },
@@ -50,6 +51,7 @@ pub(in crate::store) trait Cascading: Dialect {
         connection: &'c mut Self::Connection,
         table: &'c Table,
         rows: &'c [RowImage],
+        strength: LockStrength,
     ) -> Images<'c>;
 
     /// Locks and reads the rows that reference these locked rows.
@@ -57,6 +59,7 @@ pub(in crate::store) trait Cascading: Dialect {
         connection: &'c mut Self::Connection,
         link: Link<'c>,
         parents: &'c [RowImage],
+        strength: LockStrength,
     ) -> Images<'c>;
 
     /// Runs a write, and records the rows of its own table.
@@ -86,21 +89,31 @@ pub(in crate::store) async fn record<DB: Cascading>(
     changes: &mut Changes,
 ) -> Result<(), sqlx::Error> {
     for (table, rows) in affected.befores() {
-        for row in by_key::<DB>(connection, &table, &rows).await? {
+        for row in read_again::<DB>(connection, &table, &rows).await? {
             affected.after(&table, row);
         }
     }
     Ok(affected.record(changes).map_err(Error::from)?)
 }
 
-async fn by_key<DB: Cascading>(
+/// Reads rows that are already locked, without upgrading their locks.
+async fn read_again<DB: Cascading>(
     connection: &mut DB::Connection,
     table: &Table,
     rows: &[RowImage],
 ) -> Result<Vec<RowImage>, sqlx::Error> {
+    by_key::<DB>(connection, table, rows, LockStrength::NoKeyUpdate).await
+}
+
+async fn by_key<DB: Cascading>(
+    connection: &mut DB::Connection,
+    table: &Table,
+    rows: &[RowImage],
+    strength: LockStrength,
+) -> Result<Vec<RowImage>, sqlx::Error> {
     let mut found = Vec::new();
     for rows in rows.chunks(ROWS_AT_ONCE) {
-        found.extend(DB::by_key(connection, table, rows).await?);
+        found.extend(DB::by_key(connection, table, rows, strength).await?);
     }
     Ok(found)
 }
@@ -126,9 +139,10 @@ async fn descend<DB: Cascading>(
         for (key, effect) in effect.cascading_keys(parent) {
             let child = cascade.child(key);
             let link = Link { parent, key, child };
+            let strength = effect.lock_strength(child);
             let mut new = Vec::new();
             for rows in rows.chunks(ROWS_AT_ONCE) {
-                let referencing = DB::referencing(connection, link, rows).await?;
+                let referencing = DB::referencing(connection, link, rows, strength).await?;
                 new.extend(report(child, &effect, referencing)?);
             }
             if !new.is_empty() {
@@ -252,7 +266,8 @@ impl<DB: Cascading> AtConnection<DB> {
     ) -> Result<Vec<Step<DB>>, Failed> {
         let (table, watch) = (&cascade.table, self.watch());
         let connection = self.pooled.get();
-        let parents = watch.over(by_key::<DB>(connection, table, parents)).await?;
+        let parents = by_key::<DB>(connection, table, parents, LockStrength::Update);
+        let parents = watch.over(parents).await?;
         let mut known: HashSet<Vec<u8>> = parents.iter().map(|p| identity(table, p)).collect();
         let mut affected = watch.over(lock::<DB>(connection, cascade, parents)).await?;
         let (steps, rows) = self.write_observed(statement, plan, table).await?;
@@ -278,10 +293,10 @@ impl<DB: Cascading> AtConnection<DB> {
         affected.written(table, &rows);
         let connection = self.pooled.get();
         // A referencing row has a new primary key if the foreign key is part of it.
-        let moved = by_key::<DB>(connection, table, &moved).await?;
+        let moved = read_again::<DB>(connection, table, &moved).await?;
         let found = |table: &Arc<Table>, row, _: &Effect| affected.after(table, row);
         descend::<DB>(connection, cascade, moved, found).await?;
-        for row in by_key::<DB>(connection, table, &written).await? {
+        for row in read_again::<DB>(connection, table, &written).await? {
             affected.after(table, row);
         }
         let branch = self.branch.as_mut().expect("only called for a branch");

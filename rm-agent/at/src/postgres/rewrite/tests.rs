@@ -59,8 +59,8 @@ fn an_update_locks_its_rows_in_key_order_and_keeps_the_users_text() {
          , accede_b.accede_before, ROW(\"x\".tableoid, \"x\".*, \"x\".\"m\"::text{STYLE}) AS accede_after"
     );
     assert!(
-        rewritten("UPDATE t SET u = 1").contains("FOR UPDATE OF \"t\")"),
-        "a unique column"
+        rewritten("UPDATE t SET u = 1").contains("FOR NO KEY UPDATE OF \"t\")"),
+        "a unique column may keep its value"
     );
 }
 

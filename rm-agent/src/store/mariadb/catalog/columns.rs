@@ -79,6 +79,8 @@ pub(in crate::store::mariadb) struct ColumnDescription {
     pub(in crate::store::mariadb) leads_index: bool,
     /// The column is part of the primary key, or of the unique index that replaces it.
     pub(super) in_key: bool,
+    /// The column is part of a declared primary key.
+    pub(in crate::store::mariadb) in_primary_index: bool,
 }
 
 impl ColumnDescription {
@@ -98,6 +100,7 @@ impl ColumnDescription {
             default: ColumnDefault::Null,
             leads_index: false,
             in_key: false,
+            in_primary_index: false,
         }
     }
 
@@ -116,10 +119,14 @@ pub(in crate::store::mariadb) async fn read(
 ) -> Result<Vec<ColumnDescription>, sqlx::Error> {
     let rows = query(
         "SELECT COLUMN_NAME, DATA_TYPE, COLUMN_TYPE, CHARACTER_SET_NAME, COLLATION_NAME,
-                EXTRA, COLUMN_DEFAULT, COLUMN_KEY, GENERATION_EXPRESSION, IS_NULLABLE, /*M!1 OR*/ 0
+                EXTRA, COLUMN_DEFAULT, COLUMN_KEY, GENERATION_EXPRESSION, IS_NULLABLE, /*M!1 OR*/ 0,
+                EXISTS (SELECT 1 FROM information_schema.STATISTICS
+                        WHERE TABLE_SCHEMA = ? AND TABLE_NAME = ? AND INDEX_NAME = 'PRIMARY')
          FROM information_schema.COLUMNS
          WHERE TABLE_SCHEMA = ? AND TABLE_NAME = ? ORDER BY ORDINAL_POSITION",
     )
+    .bind(schema)
+    .bind(table)
     .bind(schema)
     .bind(table)
     .fetch_all(connection)
@@ -129,6 +136,7 @@ pub(in crate::store::mariadb) async fn read(
         let (data_type, column_type) = (required(row, 1)?, required(row, 2)?);
         let extra = required(row, 5)?.to_ascii_uppercase();
         let (charset, collation) = (text(row, 3)?, text(row, 4)?);
+        let in_key = required(row, 7)? == "PRI";
         columns.push(ColumnDescription {
             name: required(row, 0)?.into(),
             class: Class::of(&data_type, &column_type),
@@ -149,7 +157,8 @@ pub(in crate::store::mariadb) async fn read(
             set_on_update: extra.contains("ON UPDATE"),
             default: ColumnDefault::of(row, &extra)?,
             leads_index: !required(row, 7)?.is_empty(),
-            in_key: required(row, 7)? == "PRI",
+            in_key,
+            in_primary_index: in_key && required(row, 11)? == "1",
         });
     }
     Ok(columns)

@@ -10,7 +10,7 @@ use super::{
         catalog::{columns::ColumnDescription, references::References},
         images::may_be_large,
         keys::RowKeys,
-        plan::{Planner, read_sql},
+        plan::{Planner, read_by_key_sql},
         run::read_images,
     },
     PhaseTwoError, failure,
@@ -123,6 +123,11 @@ impl CurrentTable {
             .filter(|described| described.generated.is_none() && !is_recorded(described));
         let has_unknown = rest.clone().any(|described| described.column().is_none());
         let recorded = undo.columns.iter().map(column);
+        // A migration may have given the table another primary key.
+        let is_key = |name: &Arc<str>| undo.key.iter().any(|&p| undo.columns[p].name == *name);
+        let has_primary_index = now
+            .iter()
+            .all(|one| one.in_primary_index == is_key(&one.name));
         let table = Table {
             schema: Arc::clone(&undo.schema),
             name: Arc::clone(&undo.name),
@@ -130,6 +135,7 @@ impl CurrentTable {
                 .chain(rest.filter_map(ColumnDescription::column))
                 .collect(),
             key: undo.key.clone(),
+            has_primary_index,
             ..Table::default()
         };
         let mut hashed = table.clone();
@@ -262,7 +268,7 @@ impl CurrentTable {
             let keys = RowKeys::of(table, rows);
             let mut arguments = MySqlArguments::default();
             keys.bind(&mut arguments).map_err(|error| failure(&error))?;
-            let mut sql = read_sql(table, &keys.condition(None));
+            let mut sql = read_by_key_sql(table, &keys.condition(None));
             sql.push_str(locked.sql());
             let reading = Statement::own(sql, arguments);
             let rows = read_images(connection, reading, table)

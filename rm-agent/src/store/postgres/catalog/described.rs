@@ -42,6 +42,9 @@ pub(in crate::store::postgres) struct Described {
     /// The name of a rule that rewrites writes to the table.
     pub(in crate::store::postgres) rule: Option<String>,
     pub(in crate::store::postgres) columns: Vec<DescribedColumn>,
+    /// The columns that a foreign key could reference. PostgreSQL locks a row FOR UPDATE to change
+    /// one of them.
+    pub(in crate::store::postgres) key_columns: Vec<String>,
     /// The application's enabled triggers.
     pub(in crate::store::postgres) triggers: Vec<DescribedTrigger>,
     /// Foreign keys in both directions, and deferrable exclusion constraints.

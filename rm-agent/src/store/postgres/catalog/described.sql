@@ -27,6 +27,12 @@ SELECT json_build_object(
           AND m.atthasmissing LIMIT 1) END)
     FROM pg_catalog.pg_attribute a
     WHERE a.attrelid = c.oid AND a.attnum > 0 AND NOT a.attisdropped ORDER BY a.attnum),
+  'key_columns', ARRAY(
+    SELECT a.attname FROM pg_catalog.pg_index i
+    JOIN pg_catalog.pg_attribute a
+      ON a.attrelid = i.indrelid AND a.attnum = ANY ((i.indkey::int2[])[0:i.indnkeyatts - 1])
+    WHERE i.indrelid = ANY (tree.ids) AND i.indisunique
+      AND i.indexprs IS NULL AND i.indpred IS NULL),
   -- The hash holds no oids, so that it survives a dump and restore.
   'triggers', ARRAY(
     SELECT json_build_object(

@@ -15,9 +15,10 @@ use super::{
     table::CurrentTable,
 };
 use crate::{
-    at::{image::RowImage, merge::is_undone},
+    at::{image::RowImage, merge::is_undone, statement::LockStrength},
     error::sql_state,
     limits::{UNDO_STATEMENT_BYTES, UNDO_STATEMENT_ROWS},
+    store::phase_two::row_waits::OnLocked,
 };
 
 /// The order and granularity in which rows are restored.
@@ -242,6 +243,9 @@ impl CurrentTable {
         connection: &mut PgConnection,
         current: &RowImage,
     ) -> Result<Option<String>, Failure> {
+        // The undo has locked this row only for an update, so new rows could still reference it.
+        let row = (current, LockStrength::Update);
+        self.read(connection, &[row], OnLocked::Wait).await?;
         self.check_cascades(connection, &[current], &[]).await?;
         let change = Change {
             now: Some(current),

@@ -323,8 +323,9 @@ impl RowGroup {
         let table = &self.table;
         let mut found = HashMap::new();
         for rows in self.rows.chunks(limits::TOGETHER_STATEMENT_ROWS) {
-            let images: Vec<&RowImage> = rows.iter().map(|row| &row.after).collect();
-            found.extend(table.read(connection, &images, OnLocked::Skip).await?);
+            let rows = rows.iter();
+            let rows = Vec::from_iter(rows.map(|row| table.row_to_lock(&row.after, [&row.before])));
+            found.extend(table.read(connection, &rows, OnLocked::Skip).await?);
         }
         let mut others = Vec::new();
         for (number, row) in self.rows.iter_mut().enumerate() {

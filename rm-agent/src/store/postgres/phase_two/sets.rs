@@ -265,8 +265,8 @@ impl CurrentTable {
     }
 
     /// Fails if deleting these rows would make a foreign key change other rows. The rows are
-    /// locked, so no new reference to them can appear meanwhile. `other_parts` run in the same
-    /// statement.
+    /// locked FOR UPDATE, so no new reference to them can appear meanwhile. `other_parts` run in
+    /// the same statement.
     pub(super) async fn check_cascades(
         &self,
         connection: &mut PgConnection,

@@ -27,6 +27,8 @@ pub(super) struct CurrentTable {
     /// change them.
     added: Vec<String>,
     pub(super) migrated: Migrated,
+    /// The positions of the [columns that a foreign key could reference](Described::key_columns).
+    pub(super) key_columns: Vec<usize>,
     /// The foreign keys with an ON DELETE action, once they have been read.
     cascades: Option<Vec<Cascade>>,
     /// The columns that may be subject to a unique constraint, once they have been read.
@@ -65,11 +67,14 @@ impl CurrentTable {
         let now = now.ok_or_else(|| changed(&name, "the table no longer exists"))?;
         let migrated = migration::adapt(&mut undo, now, undoing)?;
         let mut type_names = vec![String::new(); undo.columns.len()];
-        let mut added = Vec::new();
+        let (mut added, mut key_columns) = (Vec::new(), Vec::new());
         for column in &now.columns {
             let mut known = undo.columns.iter();
             match known.position(|known| *known.name == column.name) {
-                Some(position) => type_names[position].clone_from(&column.type_name),
+                Some(position) => {
+                    type_names[position].clone_from(&column.type_name);
+                    key_columns.extend(now.key_columns.contains(&column.name).then_some(position));
+                }
                 None if column.generated => {}
                 None => added.push(column.name.clone()),
             }
@@ -80,6 +85,7 @@ impl CurrentTable {
             type_names,
             added,
             migrated,
+            key_columns,
             cascades: None,
             unique: Vec::new(),
         })

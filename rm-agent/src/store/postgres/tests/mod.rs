@@ -11,6 +11,7 @@ mod executor;
 mod fence;
 mod held_waits;
 mod images;
+mod lock_strength;
 mod locking;
 mod merging;
 mod messages;

@@ -78,7 +78,7 @@ pub(in crate::store) const BEFORE: [&str; 2] = ["1,10", "2,20"];
 pub(in crate::store) const TAKEN: [&str; 2] = ["1,9", "2,20"];
 
 /// A generous timeout for events that must happen.
-pub(super) const SOON: Duration = Duration::from_secs(60);
+pub(in crate::store) const SOON: Duration = Duration::from_secs(60);
 
 pub(in crate::store) struct XaFixture<DB: Server> {
     pub(in crate::store) f: Fixture<DB>,
