@@ -1,6 +1,6 @@
 //! Every default timeout and limit for database work, with its unit and rationale.
 
-use std::time::Duration;
+use std::{ops::RangeInclusive, time::Duration};
 
 /// Maximum length of an SQL text that is analyzed, in bytes.
 pub const MAX_SQL_BYTES: usize = accede_at::limits::MAX_SQL_BYTES;
@@ -245,6 +245,12 @@ pub(crate) const UNDO_LOCK_ATTEMPTS: u32 = 22;
 
 /// Into how many groups an undo divides the rows of a failed statement, to find the busy one.
 pub(crate) const UNDO_SUSPECT_GROUPS: usize = 8;
+
+/// The pause between two lookups of the session that blocks an undo. It is random, so that several
+/// undos do not keep InnoDB's list of waits frozen, and so short that the coordinator keeps showing
+/// the wait.
+pub(crate) const UNDO_LOOKUP_PAUSE: RangeInclusive<Duration> =
+    Duration::from_millis(200)..=Duration::from_secs(1);
 
 /// `statement_timeout` of phase two, for databases that hang.
 pub const PHASE_TWO_STATEMENT_TIMEOUT: Duration = Duration::from_secs(30);

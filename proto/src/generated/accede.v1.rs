@@ -4172,7 +4172,7 @@ pub struct BranchRequest {
     pub tag: u64,
     #[prost(
         oneof = "branch_request::Body",
-        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20"
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 23"
     )]
     pub body: ::core::option::Option<branch_request::Body>,
 }
@@ -4225,6 +4225,9 @@ pub mod branch_request {
         /// The response is `victims`.
         #[prost(message, tag = "20")]
         LockWaitsSeen(super::LockWaitsSeen),
+        /// The response is `accepted`.
+        #[prost(message, tag = "23")]
+        UndoWaits(super::UndoWaits),
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -4482,6 +4485,18 @@ pub struct BranchDoomed {
 pub struct BranchBlocked {
     #[prost(fixed64, tag = "1")]
     pub xid: u64,
+}
+/// The lock in its database that the undo of an AT branch is waiting for. The report is only shown
+/// to operators. It is not logged, and expires within seconds.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct UndoWaits {
+    #[prost(fixed64, tag = "1")]
+    pub xid: u64,
+    #[prost(uint32, tag = "2")]
+    pub branch: u32,
+    /// Completes the words "waiting for", as in "a row of stock, behind session 45".
+    #[prost(string, tag = "3")]
+    pub waits_for: ::prost::alloc::string::String,
 }
 /// The lock waits in a database that involve a global transaction. A report replaces the agent's
 /// previous one, is not logged, and expires within seconds.
@@ -5845,6 +5860,9 @@ pub struct BranchDetail {
     /// `withdrawn`.
     #[prost(bool, tag = "19")]
     pub only_read: bool,
+    /// The lock that its undo is waiting for in the database, and behind whom. Usually empty.
+    #[prost(string, tag = "20")]
+    pub undo_waits_for: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PhaseTwoProblem {
@@ -8496,7 +8514,7 @@ pub struct Situation {
     /// The resource or saga step that it is waiting on.
     #[prost(string, tag = "3")]
     pub resource: ::prost::alloc::string::String,
-    /// Why the last attempt there failed.
+    /// What the undo there is waiting for, or else why the last attempt failed.
     #[prost(string, tag = "4")]
     pub problem: ::prost::alloc::string::String,
     #[prost(uint32, tag = "5")]

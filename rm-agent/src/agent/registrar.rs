@@ -271,6 +271,23 @@ impl Registrar for SessionRegistrar {
         }
     }
 
+    fn undo_waits(&self, xid: Xid, branch: u32, waits_for: String) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            let body = RequestBody::UndoWaits(v1::UndoWaits {
+                xid: xid.as_u64(),
+                branch,
+                waits_for,
+            });
+            let session = self.session.borrow().clone();
+            // An older coordinator refuses the report. If it could not respond, it would log that.
+            if let Some(session) = session
+                && let Err(error) = session.call(body, Call::once(REPORT_LOCK_WAITS)).await
+            {
+                tracing::debug!(%xid, ?error, "cannot report what an undo waits for");
+            }
+        })
+    }
+
     fn lock_waits(&self, seen: v1::LockWaitsSeen) -> BoxFuture<'_, Option<Vec<v1::Victim>>> {
         Box::pin(async move {
             let session = self.session.borrow().clone()?;

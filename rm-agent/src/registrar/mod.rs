@@ -265,6 +265,13 @@ pub trait Registrar: Send + Sync + 'static {
         Box::pin(std::future::ready(None))
     }
 
+    /// Reports, for operators, which lock the undo of a branch is waiting for, and behind whom.
+    #[doc(hidden)]
+    fn undo_waits(&self, xid: Xid, branch: u32, waits_for: String) -> BoxFuture<'_, ()> {
+        drop((xid, branch, waits_for));
+        Box::pin(std::future::ready(()))
+    }
+
     /// Ends a registered branch without sending a report, because the response to its order already
     /// tells the coordinator the outcome.
     fn over(&self, xid: Xid, branch: u32) {

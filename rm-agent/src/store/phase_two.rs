@@ -6,6 +6,7 @@ pub(super) mod joined;
 pub(crate) mod ledger;
 pub(super) mod report;
 pub(super) mod row_waits;
+pub(super) mod undo_wait;
 
 use sqlx::Pool;
 

@@ -234,6 +234,12 @@ impl Why {
         let name = name(branch);
         let name = name.strip_prefix('b').unwrap_or(&name);
         self.add_sentence(format!("B{name} {state}{failures}."));
+        if !branch.undo_waits_for.is_empty() {
+            self.add_sentence(format!(
+                "Its undo is waiting for {}.",
+                branch.undo_waits_for
+            ));
+        }
         if let Some(problem) = &branch.problem {
             self.problem(problem);
         }

@@ -59,6 +59,20 @@ fn assert_parts(why: &Why, parts: &[&str]) {
 }
 
 #[test]
+fn lock_that_an_undo_waits_for_is_named_and_escaped() {
+    let waiting = BranchDetail {
+        undo_waits_for: "a row of stock, behind session 7 (application \x1b[2J)".to_owned(),
+        ..branch(1, "stock-db", "finishing")
+    };
+    let why = why(&transaction(Status::RollingBack, vec![waiting]));
+    assert_parts(
+        &why,
+        &["Its undo is waiting for a row of stock, behind session 7"],
+    );
+    assert!(!why.to_text().contains('\x1b'));
+}
+
+#[test]
 fn client_that_began_a_transaction_is_named_and_escaped() {
     let detail = transaction(Status::Active, Vec::new());
     assert_eq!(why(&detail).begun_by(""), why(&detail));

@@ -356,6 +356,17 @@ impl Reader {
             Some(Body::LockWaitsSeen(seen)) => {
                 self.lock_waits_seen(context, tag, seen).map(|()| None)
             }
+            Some(Body::UndoWaits(wire)) => {
+                let (key, waits_for) = convert::undo_waits(wire)?;
+                context
+                    .orders
+                    .note_undo_wait(self.session.agent, key, waits_for);
+                if tag != 0 {
+                    self.session
+                        .push(tag, branch_event::Body::Accepted(Empty {}));
+                }
+                Ok(None)
+            }
             Some(Body::Announce(announce)) => self.registrations.announce(announce).map(|()| None),
             Some(Body::Open(_)) => Err(Box::new(refusal::invalid(
                 "the session is already open; open another stream to serve other resources",

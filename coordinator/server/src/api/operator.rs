@@ -262,6 +262,7 @@ impl OperatorService {
             _ => step.map_or("", |_| convert::saga::direction(branch)),
         };
         let order = self.context.orders.of_branch(xid, branch);
+        let undo_wait = self.context.orders.undo_wait((xid, branch.id()));
         let (mut agent, waits) = self.agent_of(xid, branch, &order);
         let held = of.held().iter().find(|held| held.branch() == branch.id());
         let holder = held.map(|_| order.own_agent);
@@ -298,6 +299,7 @@ impl OperatorService {
             held: held.is_some(),
             commits_last: held.is_some_and(core::Held::commits_last),
             only_read: branch.only_read(),
+            undo_waits_for: undo_wait.unwrap_or_default(),
             application: crate::dispatch::route::bound_application(branch)
                 .map(ToString::to_string)
                 .unwrap_or_default(),

@@ -128,9 +128,13 @@ impl OperatorService {
             situation.resource = step.map_or(shown(branch.resource()).to_owned(), |step| {
                 format!("step {}", step.name())
             });
-            situation.problem = branch
-                .problem()
-                .map(|problem| brief(&problem.reason))
+            let undo_wait = self
+                .context
+                .orders
+                .undo_wait((transaction.xid(), branch.id()));
+            situation.problem = undo_wait
+                .map(|lock| brief(&format!("its undo is waiting for {lock}")))
+                .or_else(|| branch.problem().map(|problem| brief(&problem.reason)))
                 .unwrap_or_default();
             situation.attempts = branch.attempt().0;
             situation.next_attempt_in_ms =

@@ -25,7 +25,11 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 use tonic::Status;
 
-use crate::{clock, dispatch::sessions::BranchSession, limits::ORDER_SILENCE};
+use crate::{
+    clock,
+    dispatch::sessions::BranchSession,
+    limits::{DATABASE_WAITS_KEPT_MS, ORDER_SILENCE},
+};
 
 use window::Window;
 
@@ -83,6 +87,8 @@ struct Open {
     application: Option<Arc<str>>,
     span: Option<Box<TraceContext>>,
     sent: Option<Sent>,
+    /// What the order's undo waits for in its database, and when its agent said so.
+    undo_wait: Option<(String, Instant)>,
     /// Whether an agent may have executed the order before it was last sent.
     is_repeat: bool,
     /// Whether the order rolls back the victim of a deadlock.
@@ -255,6 +261,7 @@ impl Orders {
                 application,
                 span,
                 sent,
+                undo_wait: None,
                 is_repeat,
                 is_given_up: false,
                 has_succeeded: false,
@@ -324,6 +331,24 @@ impl Orders {
         {
             sent.at = clock::now();
         }
+    }
+
+    /// Records what an undo waits for, if its order was sent to this agent.
+    pub(crate) fn note_undo_wait(&self, agent: ProcessId, key: (Xid, BranchId), waits_for: String) {
+        let mut table = self.table.lock();
+        if let Some(open) = table.open.get_mut(&key)
+            && open.sent.is_some_and(|sent| sent.to == agent)
+        {
+            open.undo_wait = Some((waits_for, clock::now()));
+        }
+    }
+
+    /// What a branch's undo waits for, if its agent has said so lately.
+    pub(crate) fn undo_wait(&self, key: (Xid, BranchId)) -> Option<String> {
+        let table = self.table.lock();
+        let (waits_for, at) = table.open.get(&key)?.undo_wait.as_ref()?;
+        let age_ms = (clock::now() - *at).as_millis();
+        (age_ms <= u128::from(DATABASE_WAITS_KEPT_MS)).then(|| waits_for.clone())
     }
 
     /// Retries the orders that could not be sent.

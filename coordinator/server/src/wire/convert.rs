@@ -305,6 +305,12 @@ pub(crate) fn blocked(wire: v1::BranchBlocked) -> Checked<core::Blocked> {
     })
 }
 
+/// Converts a report of what an undo waits for, and truncates its text.
+pub(crate) fn undo_waits(wire: v1::UndoWaits) -> Checked<((Xid, BranchId), String)> {
+    let key = (xid(wire.xid)?, branch(wire.branch)?);
+    Ok((key, truncate(wire.waits_for, limits::DETAIL_BYTES)))
+}
+
 /// Checks the size of a report of lock waits, and truncates its texts.
 pub(crate) fn lock_waits(mut wire: v1::LockWaitsSeen) -> Checked<v1::LockWaitsSeen> {
     let sessions = &mut wire.sessions;

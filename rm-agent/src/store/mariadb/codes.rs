@@ -42,6 +42,7 @@ pub(super) const ROW_IS_REFERENCED: u16 = 1217;
 pub(super) const ROW_IS_REFERENCED_2: u16 = 1451;
 pub(super) const SERVER_SHUTDOWN: u16 = 1053;
 pub(super) const SP_DOES_NOT_EXIST: u16 = 1305;
+pub(super) const SPECIFIC_ACCESS_DENIED: u16 = 1227;
 pub(super) const STATEMENT_TIMEOUT: u16 = 1969;
 pub(super) const TABLEACCESS_DENIED: u16 = 1142;
 pub(super) const TOO_BIG_SELECT: u16 = 1104;

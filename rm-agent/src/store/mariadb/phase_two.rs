@@ -7,6 +7,7 @@
 mod added;
 mod apply;
 mod batch;
+mod blocker;
 mod references;
 mod renamed;
 mod report;
@@ -159,14 +160,19 @@ pub(crate) async fn roll_back(
     policy: UndoPolicy,
 ) -> Result<(), PhaseTwoError> {
     let mut waits = RowWaits::new();
-    loop {
-        let mut pooled = connect(pool.phase_two()).await?;
-        let undone = roll_back_inside(pool, &mut pooled, key, was_done, policy, &mut waits).await;
-        match end_undo(pool, pooled, undone).await {
-            Err(error) if waits.try_again(&error).await => {}
-            result => return result,
+    let current = waits.current.clone();
+    let attempts = async {
+        loop {
+            let mut pooled = connect(pool.phase_two()).await?;
+            let undone =
+                roll_back_inside(pool, &mut pooled, key, was_done, policy, &mut waits).await;
+            match end_undo(pool, pooled, undone).await {
+                Err(error) if waits.try_again(&error).await => {}
+                result => return result,
+            }
         }
-    }
+    };
+    current.watch(pool, key, Box::pin(attempts)).await
 }
 
 /// The statement that sets how long an undo waits for a row lock.
@@ -219,7 +225,8 @@ async fn roll_back_inside(
          VALUES ({xid}, {branch}, X'{:032x}', {LATE_COMMIT_MARKER}, SYSDATE(6))",
         u128::from_be_bytes(token),
     );
-    let enter = enter(&insert, "undo_log", key, "rollback_info, log_status");
+    let columns = "rollback_info, log_status, CAST(CONNECTION_ID() AS SIGNED)";
+    let enter = enter(&insert, "undo_log", key, columns);
     let mut begin = format!("START TRANSACTION; {enter}");
     if !waits.awaits_row() {
         begin = format!(
@@ -232,12 +239,14 @@ async fn roll_back_inside(
         .ok_or_else(|| failure(&sqlx::Error::RowNotFound))?;
     let record: Vec<u8> = row.try_get(0).map_err(|error| failure(&error))?;
     let status: i16 = row.try_get(1).map_err(|error| failure(&error))?;
+    let session: i64 = row.try_get(2).map_err(|error| failure(&error))?;
     let is_ours = status == LATE_COMMIT_MARKER && record == token;
     let row = (!is_ours).then_some((status, &record[..]));
     match judge(key, row, was_done, policy)? {
         Verdict::Nothing => return Ok("COMMIT".to_owned()),
         Verdict::KeepRows => {}
         Verdict::Undo(record) => {
+            waits.current.begin_attempt(session, &record);
             let forced = policy == UndoPolicy::Forced;
             rows::lock_first_rows(pooled.get(), &record, waits).await?;
             rows::undo(pooled.get(), pool.planner(), record, forced, waits).await?;

@@ -2,40 +2,43 @@
 
 use std::collections::HashSet;
 
-use sqlx::{AssertSqlSafe, FromRow as _};
+use sqlx::{AssertSqlSafe, Row as _, mysql::MySqlRow};
 
 use super::{AtPool, connection::PooledConnection, session};
 
 /// Returns `None` if the user lacks the PROCESS privilege, or if the answer is outdated.
+pub(super) async fn sessions(pool: &AtPool) -> Option<HashSet<i64>> {
+    let query = "SELECT CAST(trx_mysql_thread_id AS SIGNED) FROM information_schema.INNODB_TRX \
+                 WHERE trx_state = 'LOCK WAIT'";
+    let rows = read_current(pool, query).await.ok()??;
+    rows.iter().map(|row| row.try_get(0).ok()).collect()
+}
+
+/// Runs a query of InnoDB's list of transactions. Returns `None` if that list is outdated.
 ///
 /// InnoDB refreshes its list only after nobody has read it for 100 ms, so a few agents can keep it
-/// frozen throughout a rush. The list is current if it shows this very query, which is why the query
-/// runs in a transaction.
-pub(super) async fn sessions(pool: &AtPool) -> Option<HashSet<i64>> {
-    let query = format!(
+/// frozen throughout a rush. The list is current if it shows the query that looks for itself, which
+/// is why that runs in a transaction.
+pub(super) async fn read_current(
+    pool: &AtPool,
+    query: &str,
+) -> Result<Option<Vec<MySqlRow>>, sqlx::Error> {
+    let message = format!(
         "START TRANSACTION WITH CONSISTENT SNAPSHOT; \
-         SELECT CAST(trx_mysql_thread_id AS SIGNED), CAST(trx_state = 'LOCK WAIT' AS SIGNED) \
-         FROM information_schema.INNODB_TRX WHERE trx_state = 'LOCK WAIT' OR trx_query LIKE '%{:x}%'; \
-         ROLLBACK",
+         SELECT COUNT(*) FROM information_schema.INNODB_TRX WHERE trx_query LIKE '%{:x}%'; \
+         {query}; ROLLBACK",
         rand::random::<u64>()
     );
-    let mut pooled = PooledConnection::new(pool.phase_two().acquire().await.ok()?);
+    let mut pooled = PooledConnection::new(pool.phase_two().acquire().await?);
     pooled.mark_dirty();
-    let rows = sqlx::raw_sql(AssertSqlSafe(query))
+    let rows = sqlx::raw_sql(AssertSqlSafe(message))
         .fetch_all(pooled.get())
         .await;
     if rows.is_err() {
-        session::send(pooled.get(), "ROLLBACK".to_owned())
-            .await
-            .ok()?;
+        session::send(pooled.get(), "ROLLBACK".to_owned()).await?;
     }
     pooled.clean();
-    let (mut waiting, mut is_current) = (HashSet::new(), false);
-    for row in &rows.ok()? {
-        match <(i64, i64)>::from_row(row).ok()? {
-            (_, 0) => is_current = true,
-            (session, _) => _ = waiting.insert(session),
-        }
-    }
-    is_current.then_some(waiting)
+    let mut rows = rows?.into_iter();
+    let own: i64 = rows.next().ok_or(sqlx::Error::RowNotFound)?.try_get(0)?;
+    Ok((own > 0).then(|| rows.collect()))
 }

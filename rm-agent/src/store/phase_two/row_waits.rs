@@ -21,7 +21,7 @@ use std::{
 
 use tokio::time::sleep;
 
-use super::finish::PhaseTwoError;
+use super::{finish::PhaseTwoError, undo_wait::UndoWait};
 use crate::{
     at::codec::{UndoRecord, UndoRow, UndoTable},
     clock,
@@ -66,6 +66,7 @@ pub(in crate::store) struct RowWaits {
     busy: BTreeSet<u32>,
     /// A row has stayed busy for the whole of the usual lock timeout.
     has_waited_in_vain: bool,
+    pub(in crate::store) current: UndoWait,
 }
 
 impl RowWaits {
@@ -78,6 +79,7 @@ impl RowWaits {
             suspects: Vec::new(),
             busy: BTreeSet::new(),
             has_waited_in_vain: false,
+            current: UndoWait::default(),
         }
     }
 
@@ -119,12 +121,19 @@ impl RowWaits {
     /// Runs the statement that locks these rows, and remembers how it has failed.
     pub(in crate::store) async fn lock<T>(
         &mut self,
+        table: &str,
         rows: &[UndoRow],
         on_locked: OnLocked,
         statement: impl Future<Output = Result<T, PhaseTwoError>>,
     ) -> Result<T, PhaseTwoError> {
         let began = clock::now();
-        statement.await.inspect_err(|_| match on_locked {
+        let locked = statement.await;
+        if locked.is_err() {
+            self.current.note_busy(table);
+        } else if on_locked == OnLocked::Wait || self.attempt == 1 {
+            self.current.end();
+        }
+        locked.inspect_err(|_| match on_locked {
             OnLocked::Fail => self.busy = rows.iter().map(|row| row.order).collect(),
             _ => {
                 self.has_waited_in_vain = clock::now() >= began + PHASE_TWO_LOCK_TIMEOUT;
@@ -138,6 +147,7 @@ impl RowWaits {
         if !error.is_locked() || self.has_waited_in_vain || self.attempt == UNDO_LOCK_ATTEMPTS {
             return false;
         }
+        self.current.note_locked();
         self.attempt += 1;
         let was_long = clock::now() >= self.attempt_began + PHASE_TWO_LOCK_TIMEOUT / 2;
         let position_of = |missed| self.awaited.iter().position(|row| *row == missed);

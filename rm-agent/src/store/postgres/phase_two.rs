@@ -6,6 +6,7 @@
 
 mod apply;
 mod batch;
+mod blocker;
 mod constraints;
 mod lock;
 mod migration;
@@ -173,12 +174,16 @@ pub(crate) async fn roll_back(
     policy: UndoPolicy,
 ) -> Result<(), PhaseTwoError> {
     let mut waits = RowWaits::new();
-    loop {
-        match try_strategies(pool, key, was_done, policy, &mut waits).await {
-            Err(error) if waits.try_again(&error).await => {}
-            result => return result,
+    let current = waits.current.clone();
+    let attempts = async {
+        loop {
+            match try_strategies(pool, key, was_done, policy, &mut waits).await {
+                Err(error) if waits.try_again(&error).await => {}
+                result => return result,
+            }
         }
-    }
+    };
+    current.watch(pool, key, Box::pin(attempts)).await
 }
 
 async fn try_strategies(
@@ -287,8 +292,8 @@ async fn roll_back_inside(
         None
     } else {
         let row = sqlx::query(
-            "SELECT rollback_info, log_status, xmin::text::int8 FROM undo_log
-             WHERE xid = $1 AND branch_id = $2 FOR UPDATE",
+            "SELECT rollback_info, log_status, xmin::text::int8, pg_catalog.pg_backend_pid()::int8
+             FROM undo_log WHERE xid = $1 AND branch_id = $2 FOR UPDATE",
         )
         .bind(key.xid_column())
         .bind(key.branch_column())
@@ -298,17 +303,19 @@ async fn roll_back_inside(
             reason: "the undo record disappeared while it was being read".to_owned(),
         })?)
     };
-    let (row, written_by) = match &row {
+    let (row, written_by, session) = match &row {
         Some(row) => (
             Some((row.try_get(1)?, row.try_get(0)?)),
             written_by(row, 2)?,
+            row.try_get(3)?,
         ),
-        None => (None, 0),
+        None => (None, 0, 0),
     };
     match judge(key, row, was_done, policy)? {
         Verdict::Nothing => return Ok("COMMIT".to_owned()),
         Verdict::KeepRows => {}
         Verdict::Undo(record) => {
+            waits.current.begin_attempt(session, &record);
             let undoing = UndoContext {
                 forced: policy == UndoPolicy::Forced,
                 without_triggers: record.without_triggers,

@@ -41,6 +41,7 @@ mod savepoints;
 mod small_pools;
 pub(super) mod tcc;
 mod three_phase;
+pub(super) mod undo_waits;
 pub(super) mod xa;
 
 pub(super) use fixture::*;

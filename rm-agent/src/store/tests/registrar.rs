@@ -9,7 +9,7 @@ use accede_proto::Xid;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
-use tokio::sync::{Notify, oneshot};
+use tokio::sync::{Notify, oneshot, watch};
 
 use crate::{LockKey, RefusalCode, Refused, Registered, Registrar, Registration, RowCheck};
 
@@ -64,6 +64,8 @@ pub(crate) struct TestRegistrar {
     /// Whether the mock coordinator lets a transaction's first XA branch be kept open.
     pub(crate) keeps_open: Mutex<bool>,
     pub(crate) waiting: Notify,
+    /// The latest report of what an undo waits for.
+    pub(crate) undo_wait: watch::Sender<String>,
 }
 
 impl TestRegistrar {
@@ -355,6 +357,11 @@ impl Registrar for TestRegistrar {
         self.push(Event::Blocked(xid));
         self.queue.lock().retain(|(holder, _)| *holder != xid);
         self.waiting.notify_one();
+    }
+
+    fn undo_waits(&self, _: Xid, _: u32, waits_for: String) -> BoxFuture<'_, ()> {
+        self.undo_wait.send_replace(waits_for);
+        Box::pin(async {})
     }
 
     fn over(&self, xid: Xid, branch: u32) {

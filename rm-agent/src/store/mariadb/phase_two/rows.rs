@@ -46,7 +46,9 @@ pub(super) async fn lock_first_rows(
         let table = CurrentTable::new(undo, &columns.map_err(|error| failure(&error))?)?;
         let images = images_of(&table.undo.rows)?;
         let read = table.lock_rows(connection, &images, on_locked);
-        waits.lock(&table.undo.rows, on_locked, read).await?;
+        waits
+            .lock(&table.undo.name, &table.undo.rows, on_locked, read)
+            .await?;
         let shortened = send(connection, set_lock_timeout(waits.timeout_while_holding())).await;
         shortened.map_err(|error| failure(&error))?;
     }
@@ -86,7 +88,7 @@ pub(super) async fn undo(
         let images = images_of(&rows)?;
         let on_locked = waits.on_locked();
         let read = table.lock_rows(connection, &images, on_locked);
-        let mut found = waits.lock(&rows, on_locked, read).await?;
+        let mut found = waits.lock(&table.undo.name, &rows, on_locked, read).await?;
         let keys: Vec<_> = images
             .iter()
             .map(|image| table.undo.key_of(image))

@@ -3,6 +3,7 @@
 mod aggregates;
 mod ansi_quotes;
 mod batches;
+mod blocked;
 mod catalog;
 mod commits;
 mod dependent_rows;

@@ -60,7 +60,9 @@ pub(super) async fn lock_first_rows(
         let table = CurrentTable::new(undo, now.as_ref(), undoing)?;
         let to_lock = table.rows_to_lock(&table.undo.rows)?;
         let read = table.read(connection, &to_lock, on_locked);
-        waits.lock(&table.undo.rows, on_locked, read).await?;
+        waits
+            .lock(&table.undo.name, &table.undo.rows, on_locked, read)
+            .await?;
         let shorten = sqlx::raw_sql(AssertSqlSafe(shorten_timeout(waits)));
         shorten.execute(&mut *connection).await?;
     }
@@ -78,7 +80,7 @@ impl CurrentTable {
         let to_lock = self.rows_to_lock(rows)?;
         let on_locked = waits.on_locked();
         let read = self.read(connection, &to_lock, on_locked);
-        let mut found = waits.lock(rows, on_locked, read).await?;
+        let mut found = waits.lock(&self.undo.name, rows, on_locked, read).await?;
         let of_row =
             |row: &RowToLock<'_>| found.remove(&self.undo.key_of(row.0)).unwrap_or_default();
         let mut all: Vec<LockedRow> = to_lock.iter().map(of_row).collect();
