@@ -36,4 +36,5 @@ mod stock;
 mod tcc;
 mod three_phase;
 mod typed_urls;
+mod undo_wait;
 mod upgrade_steps;
