@@ -170,7 +170,12 @@ fn unique_key(
     Some(value_key(table, &index.name, columns, image))
 }
 
-fn value_key(table: &Table, index: &str, columns: &[usize], image: &RowImage) -> Vec<u8> {
+pub(crate) fn value_key(
+    table: &Table,
+    index: &str,
+    columns: &[usize],
+    image: &RowImage,
+) -> Vec<u8> {
     let mut key = start(&table.schema, &table.name, index);
     for &column in columns {
         push_value(&mut key, table.value_type(column), &image.values[column]);

@@ -6,6 +6,7 @@
 //! and each dialect converts them to their stored form.
 
 mod expected;
+pub mod keys;
 pub(crate) mod merge;
 pub mod mysql;
 pub mod postgres;
@@ -49,6 +50,20 @@ struct Given {
     /// The number of the value's `?` parameter, if any. Parameters are counted from 1, and appear
     /// as `?1` in `text`.
     parameter: Option<usize>,
+    literal: Literal,
+}
+
+/// What is known of a value without the database. Casts and calls around it are ignored.
+#[derive(Clone, Debug, PartialEq, Eq)]
+enum Literal {
+    Unknown,
+    /// A number or a string, without its quotes.
+    Text(String),
+    /// Parameters are counted from 1.
+    Parameter(usize),
+    Array(Vec<Literal>),
+    /// Each element of this array.
+    AnyOf(Box<Literal>),
 }
 
 /// An array or a query from the statement that supplies key values. The generated SQL calls it
@@ -135,20 +150,34 @@ fn constant(expression: &Expr) -> Option<Given> {
             Value::Placeholder(name) => Some(Given {
                 parameter: name.strip_prefix('?').and_then(|n| n.parse().ok()),
                 text: name.clone(),
+                literal: name[1..]
+                    .parse()
+                    .map_or(Literal::Unknown, Literal::Parameter),
             }),
-            _ => Some(Given::text(expression.to_string())),
+            other => {
+                let text = other.clone().into_string();
+                let literal = Literal::Text(text.unwrap_or_else(|| other.to_string()));
+                Some(Given::text(expression.to_string()).known_as(literal))
+            }
         },
         Expr::Nested(inner) => constant(inner),
         Expr::Cast { expr, .. } => constant(expr).map(whole),
         Expr::UnaryOp {
             op: UnaryOperator::Minus,
             expr,
-        } => constant(expr).map(|value| value.within("(-", ")")),
-        Expr::TypedString(_) => Some(Given::text(expression.to_string())),
+        } => {
+            let literal = Literal::Text(expression.to_string());
+            constant(expr).map(|value| value.within("(-", ")").known_as(literal))
+        }
+        Expr::TypedString(typed) => {
+            let text = typed.value.value.clone().into_string();
+            let literal = text.map_or(Literal::Unknown, Literal::Text);
+            Some(Given::text(expression.to_string()).known_as(literal))
+        }
         Expr::Array(array) => {
-            let mut elements = array.elem.iter().map(constant);
-            let all = elements.all(|element| element.is_some());
-            all.then(|| Given::text(expression.to_string()))
+            let elements = array.elem.iter().map(|it| Some(constant(it)?.literal));
+            let literal = Literal::Array(elements.collect::<Option<_>>()?);
+            Some(Given::text(expression.to_string()).known_as(literal))
         }
         // A call such as `lower($1)` counts as a constant too, for unique indexes on
         // `lower(email)`.
@@ -165,7 +194,12 @@ impl Given {
         Self {
             text,
             parameter: None,
+            literal: Literal::Unknown,
         }
+    }
+
+    fn known_as(self, literal: Literal) -> Self {
+        Self { literal, ..self }
     }
 
     fn within(self, before: &str, after: &str) -> Self {
@@ -264,7 +298,9 @@ impl Named {
             } if self.source.is_none() => {
                 if let (Some(column), Some(values)) = (column(left), constant(right)) {
                     self.source = Some(Source::Elements(values.text));
-                    self.add(&[(column, Given::text("accede_source".to_owned()))]);
+                    let element = Given::text("accede_source".to_owned());
+                    let literal = Literal::AnyOf(values.literal.into());
+                    self.add(&[(column, element.known_as(literal))]);
                 }
             }
             _ => {}

@@ -139,11 +139,11 @@ fn is_known(table: &Table, given: impl Fn(usize) -> bool) -> bool {
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use super::*;
     use crate::table::{Column as TableColumn, Equality};
 
-    fn table() -> Table {
+    pub(crate) fn table() -> Table {
         let column = |name: &str| TableColumn {
             name: name.into(),
             type_oid: 20,
