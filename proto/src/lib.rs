@@ -23,6 +23,8 @@ pub mod text_file;
 mod trace;
 #[doc(hidden)]
 pub mod uncommitted;
+#[doc(hidden)]
+pub mod waits;
 mod xid;
 
 pub use trace::{TRACEPARENT, TraceContext};

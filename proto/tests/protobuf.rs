@@ -12,11 +12,12 @@ use anyhow::{Result, ensure};
 use prost::Message as _;
 use tonic_prost_build::{Builder, configure};
 
-const ACCEDE: [&str; 15] = [
+const ACCEDE: [&str; 16] = [
     "accede/v1/common.proto",
     "accede/v1/transactions.proto",
     "accede/v1/databases.proto",
     "accede/v1/pools.proto",
+    "accede/v1/turns.proto",
     "accede/v1/branches.proto",
     "accede/v1/operator.proto",
     "accede/v1/saga.proto",

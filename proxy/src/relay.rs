@@ -4,16 +4,16 @@
 mod pipes;
 mod skip_locked;
 
-use std::sync::atomic::Ordering;
+use std::sync::{Arc, atomic::Ordering};
 
 use accede_proto::{Xid, retryable};
 use accede_proxy_wire::{
-    Branch, Client, Doubt, ErrorResponse, Request, Rows, Rules, Scope, Search, Session, Statement,
-    codes, guard,
+    Branch, Client, Doubt, ErrorResponse, Event, Request, Rows, Rules, Scope, Search, Session,
+    Start, Statement, codes, guard,
 };
 use accede_rm_agent::{
     Error,
-    proxied::{self, Connection, Duplicate, Local, Mode},
+    proxied::{self, Connection, Duplicate, Local, Mode, Sent, Tracker},
     sqlx,
 };
 use tokio::time::timeout;
@@ -28,6 +28,7 @@ struct Sql<'a> {
     /// Whether the client is connected to the database that the proxy's agent serves.
     is_own_database: bool,
     writer: Writer,
+    tracker: Arc<Tracker>,
 }
 
 fn for_agent(scope: Scope) -> proxied::Scope {
@@ -105,8 +106,37 @@ impl Rules for Sql<'_> {
         }
     }
 
+    fn before_statement(
+        &self,
+        xid: Option<Xid>,
+        sql: Option<&[u8]>,
+        values: Option<&[u8]>,
+    ) -> Start {
+        if !self.is_own_database || self.shared.mode != Mode::At {
+            return Start::Now;
+        }
+        let sql = sql.and_then(|sql| str::from_utf8(sql).ok());
+        match self
+            .tracker
+            .before(&self.shared.branches(), Sent { xid, sql, values })
+        {
+            proxied::Start::Now => Start::Now,
+            proxied::Start::AfterSnapshot => Start::AfterSnapshot,
+            proxied::Start::AfterWait => Start::AfterWait,
+        }
+    }
+
+    fn note(&self, event: Event<'_>) {
+        match event {
+            Event::Snapshot(snapshot) => self.tracker.note_snapshot(snapshot),
+            Event::RollbackToSavepoint => self.tracker.note_unlocked(),
+            Event::End => self.tracker.end(&self.shared.branches()),
+        }
+    }
+
     fn note_read(&self, xid: Xid, snapshot: &str) {
-        self.shared.branches().note_read(xid, snapshot);
+        self.tracker
+            .note_read(&self.shared.branches(), xid, snapshot);
     }
 
     fn shortcut(
@@ -142,6 +172,7 @@ pub(crate) struct Relay<'a> {
     shared: &'a Shared,
     session: Session<Sql<'a>>,
     pipes: Pipes<'a>,
+    tracker: Arc<Tracker>,
 }
 
 impl<'a> Relay<'a> {
@@ -151,7 +182,9 @@ impl<'a> Relay<'a> {
         how: Client,
         (startup, database): (&[u8], &[u8]),
     ) -> Self {
+        let tracker = Arc::default();
         let sql = Sql {
+            tracker: Arc::clone(&tracker),
             shared,
             is_own_database: database == shared.upstream.database().as_bytes(),
             writer: Writer::of_startup(startup),
@@ -160,12 +193,14 @@ impl<'a> Relay<'a> {
             shared,
             session: Session::new(sql, how, startup),
             pipes: Pipes::new(client, server),
+            tracker,
         }
     }
 
     /// Relays until either side disconnects. The server then rolls back any open transaction.
     pub(crate) async fn run(mut self) {
         let error = self.relay().await.err();
+        self.tracker.end(&self.shared.branches());
         let lost = self.pipes.is_server_gone().then(sqlstate::server_lost);
         self.session.note_end(error.as_ref().or(lost.as_ref()));
         self.act_on_losses().await;
@@ -208,6 +243,10 @@ impl<'a> Relay<'a> {
             if self.pipes.is_client_gone() || self.pipes.is_server_gone() {
                 return Ok(());
             }
+            if self.session.awaits_turn() {
+                Box::pin(self.wait_for_turn()).await?;
+                continue;
+            }
             if std::mem::replace(&mut xid, self.session.xid()) != xid && xid.is_some() {
                 shared.branches().caught_up().await;
             }
@@ -222,6 +261,28 @@ impl<'a> Relay<'a> {
                 }
             }
         }
+    }
+
+    /// Waits until the client's next statement may run, and meanwhile relays the responses to earlier
+    /// ones. Nobody awaits that statement anymore if one of those has failed, or if either side has left.
+    async fn wait_for_turn(&mut self) -> Result<(), ErrorResponse> {
+        let (shared, tracker) = (self.shared, Arc::clone(&self.tracker));
+        let key = self.session.cancel_key().unwrap_or_default();
+        let cancelable = shared.clients.cancels.register(key);
+        let branches = shared.branches();
+        let mut wait = std::pin::pin!(tracker.wait(&branches));
+        while self.session.awaits_turn()
+            && !self.pipes.is_client_gone()
+            && !self.pipes.is_server_gone()
+        {
+            tokio::select! {
+                biased;
+                () = &mut wait => self.session.end_wait(Ok(())),
+                () = cancelable.requested() => self.session.end_wait(Err(canceled())),
+                () = self.exchange() => self.session.advance()?,
+            }
+        }
+        Ok(())
     }
 
     async fn act_on_losses(&mut self) {
@@ -269,11 +330,9 @@ impl<'a> Relay<'a> {
         let cancelable = shared.clients.cancels.register(key);
         let canceled = async {
             cancelable.requested().await;
-            let message = "the statement was canceled while it waited for the coordinator";
-            let error = ErrorResponse::new(codes::QUERY_CANCELED, message);
             Error::Database {
                 doing: "committing the branch",
-                source: sqlstate::from_server(error),
+                source: sqlstate::from_server(canceled()),
             }
         };
         let canceled = std::pin::pin!(canceled);
@@ -281,6 +340,12 @@ impl<'a> Relay<'a> {
         let branches = shared.branches();
         let mut local = branches.local(for_agent(scope), snapshot, canceled);
         let commits = !self.session.only_checks();
+        if commits {
+            local.track(&self.tracker);
+        }
+        if let Some(snapshot) = self.session.snapshot_for_doubts() {
+            local.doubt_since(snapshot);
+        }
         let failure = self.session.take_failure();
         let doubts = self.session.take_doubts();
         let mut result = self.confirm(&mut local, doubts).await;
@@ -297,6 +362,7 @@ impl<'a> Relay<'a> {
                 result = self.confirm(&mut local, doubts).await.and(result);
             }
         }
+        local.end(result.is_ok());
         let mut result = result.map_err(|error| sqlstate::for_client(&local.failed(error)));
         if let (Err(error), true) = (&mut result, is_reported) {
             let is_conflict = error.code() == codes::SERIALIZATION_FAILURE;
@@ -395,6 +461,11 @@ impl<'a> Relay<'a> {
             self.exchange().await;
         }
     }
+}
+
+fn canceled() -> ErrorResponse {
+    let message = "the statement was canceled while it waited for the coordinator";
+    ErrorResponse::new(codes::QUERY_CANCELED, message)
 }
 
 fn failed_commit(error: ErrorResponse) -> Error {

@@ -55,8 +55,29 @@ pub(crate) const PIN_AFTER: u32 = 16;
 /// count is safe, but can cost a retry if such a transaction joins a global one.
 pub(crate) const UNDO_COUNT_KEPT: Duration = Duration::from_millis(100);
 
-/// How long after a branch has written a table its ordinary writes lock their rows in advance. It
-/// exceeds the life of nearly all branches.
+/// The most rows for which a local transaction takes turns. A batch would crawl with more.
+pub(crate) const MAX_TURNS: usize = 32;
+
+/// How long writers keep waiting for their turns while the agent has no coordinator. That covers an
+/// election.
+pub(crate) const TURN_RECONNECT: Duration = Duration::from_secs(3);
+
+/// How long a row's owner waits for a spare connection before its waiters must give up theirs.
+pub(crate) const SPARE_CONNECTION_WAIT: Duration = Duration::from_secs(2);
+
+/// How long a statement through the proxy waits for its table's definition, in order to take a turn.
+pub(crate) const TABLE_LOOKUP: Duration = Duration::from_secs(3);
+
+/// How long the proxy remembers that a name belongs to no single table.
+pub(crate) const UNCLEAR_TABLE_KEPT: Duration = Duration::from_secs(60);
+
+/// For how many kinds of statements a transaction remembers what they have read. Further ones count as
+/// reading every table.
+pub(crate) const MAX_SOURCES: usize = 256;
+
+/// How long a table counts as contended: ordinary writes lock their rows in advance after a branch has
+/// written it, and all writers await their turns after a collision. It exceeds the life of nearly all
+/// branches.
 pub(crate) const CONTENDED_FOR: Duration = Duration::from_secs(10);
 
 /// How long an ordinary write that holds locks waits for a rollback that may not need them. An undo

@@ -10,7 +10,7 @@ pub use crate::at::postgres::{
     tokens::{Token, Tokens, scan},
 };
 pub use crate::store::postgres::proxied::{
-    Connection, Duplicate, Local, Mode, Proxied, Request, Scope,
+    Connection, Duplicate, Local, Mode, Proxied, Request, Scope, Sent, Start, Tracker,
 };
 pub use crate::store::transaction::commit_block::CommitBlock;
 

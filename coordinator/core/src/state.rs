@@ -301,6 +301,12 @@ impl State {
         ))
     }
 
+    /// Returns the transaction that holds a row lock exclusively.
+    #[must_use]
+    pub fn exclusive_holder(&self, resource: &Resource, key: &LockKey) -> Option<Xid> {
+        self.locks.exclusive_holder(resource, key)
+    }
+
     /// Returns the undecided transactions that are nested in this one, whose code waits for them.
     pub fn nested_in(&self, xid: Xid) -> impl Iterator<Item = &Transaction> {
         let nested = self.nested.get(&xid).into_iter().flatten();

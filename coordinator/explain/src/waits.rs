@@ -1,12 +1,14 @@
 //! Describes the sessions that wait for each other in a database.
 
-use accede_proto::v1::DatabaseSession;
+use accede_proto::{v1::DatabaseSession, waits::QUEUED};
 
 use crate::{text, words};
 
 /// Names a waiter or a blocker: its global transaction, or else what identifies it in its database.
 pub fn session(session: &DatabaseSession) -> String {
     let name = match (session.xid, session.pid) {
+        (0, 0) if session.state == QUEUED => return "an ordinary write".to_owned(),
+        (xid, 0) if session.state == QUEUED => return format!("transaction {}", words::xid(xid)),
         (0, 0) => format!("the prepared transaction {:?}", session.application),
         (0, pid) => format!("plain session {pid}"),
         (xid, 0) => return format!("transaction {} (prepared)", words::xid(xid)),

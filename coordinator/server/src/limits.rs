@@ -103,7 +103,22 @@ pub const POOL_WAITS_KEPT_MS: u64 = 500;
 /// How long a transaction is kept out of a pool that has a connection for each of its users, in
 /// milliseconds.
 pub const POOL_PATIENCE_MS: u64 = 2_000;
-/// How old such a report may be to prove a deadlock, in milliseconds.
+/// The most turns at rows that are held or waited for. Further writers go ahead without one.
+pub(crate) const TURNS: usize = 1_000_000;
+/// The most writers that wait for their turn at one row. Further ones go ahead.
+pub(crate) const TURN_WAITERS: usize = 10_000;
+/// How often the waits for turns are searched for deadlocks and timeouts.
+pub(crate) const TURN_REVIEW: Duration = Duration::from_millis(50);
+/// How long a transaction is blocked in its database before those who wait for its turn go ahead,
+/// although their known locks should not be the cause, in milliseconds.
+pub(crate) const BLOCKED_PATIENCE_MS: u64 = 2_000;
+/// The longest pause between two reports that belong to the same blocked statement, in milliseconds.
+pub(crate) const BLOCKED_REPORT_GAP_MS: u64 = 250;
+/// How often an agent is told again that a table is busy, in milliseconds.
+pub(crate) const BUSY_TABLE_REPEAT_MS: u64 = 1_000;
+/// For how many tables that is remembered in each session.
+pub(crate) const BUSY_TABLES: usize = 10_000;
+/// How old a report of lock waits may be to prove a deadlock, in milliseconds.
 pub const DEADLOCK_REPORT_AGE_MS: u64 = 1_500;
 /// How long a deadlock among the sessions of one database is left to that database, in
 /// milliseconds. PostgreSQL's `deadlock_timeout` is one second by default.

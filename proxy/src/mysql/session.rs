@@ -134,6 +134,7 @@ impl<'a> Session<'a> {
                 result => result?,
             }
             self.is_writing = false;
+            self.give_back_turns().await?;
         }
     }
 

@@ -36,4 +36,4 @@ pub use login::Client;
 pub use scope::Scope;
 pub use session::{Branch, Buffers, Rows, Session};
 pub use state::State;
-pub use statement::{Request, Rules, Statement};
+pub use statement::{Event, Request, Rules, Start, Statement};

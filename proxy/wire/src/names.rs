@@ -22,7 +22,9 @@ pub(crate) enum Space {
 pub(crate) struct Names {
     /// The names that the server has confirmed, with one map for each [`Space`].
     confirmed: [HashMap<Box<[u8]>, Statement>; 2],
-    unconfirmed: VecDeque<(Space, Box<[u8]>, Statement)>,
+    /// The texts of the confirmed prepared statements, as far as they are known.
+    texts: HashMap<Box<[u8]>, Box<[u8]>>,
+    unconfirmed: VecDeque<Change>,
 }
 
 pub(crate) fn significant(name: &[u8]) -> &[u8] {
@@ -32,11 +34,43 @@ pub(crate) fn significant(name: &[u8]) -> &[u8] {
 impl Names {
     fn find(&self, space: Space, name: &[u8]) -> Option<&Statement> {
         let name = significant(name);
-        let mut newest_first = self.unconfirmed.iter().rev();
-        match newest_first.find(|(other, known, _)| *other == space && **known == *name) {
-            Some((_, _, statement)) => Some(statement),
+        match self.last_change(space, name) {
+            Some(change) => Some(&change.to),
             None => self.confirmed[space as usize].get(name),
         }
+    }
+
+    fn last_change(&self, space: Space, name: &[u8]) -> Option<&Change> {
+        let mut newest_first = self.unconfirmed.iter().rev();
+        newest_first.find(|change| change.space == space && *change.name == *name)
+    }
+
+    /// The text of a prepared statement, if it is known.
+    pub(crate) fn text(&self, name: &[u8]) -> Option<&[u8]> {
+        let name = significant(name);
+        match self.last_change(Space::Prepared, name) {
+            Some(change) => change.text.as_deref(),
+            None => self.texts.get(name).map(Box::as_ref),
+        }
+    }
+
+    /// Like [`change`](Self::change), for a Parse with this text.
+    pub(crate) fn prepare(
+        &self,
+        name: &[u8],
+        to: &Statement,
+        text: Option<&[u8]>,
+    ) -> Option<Change> {
+        let fits =
+            |text: &&[u8]| text.len() <= limits::HEAD_BYTES && self.texts.len() < limits::MAX_NAMES;
+        let change = self.change(Space::Prepared, name, to);
+        let Some(text) = text.filter(fits) else {
+            return change;
+        };
+        Some(Change {
+            text: Some(text.into()),
+            ..change.unwrap_or_else(|| Change::new(Space::Prepared, name, Statement::Work))
+        })
     }
 
     pub(crate) fn get(&self, space: Space, name: &[u8]) -> Statement {
@@ -54,15 +88,18 @@ impl Names {
             }
             _ => to,
         };
-        let is_change = *to != Statement::Work || self.find(space, name).is_some();
-        is_change.then(|| Change(space, significant(name).into(), to.clone()))
+        let is_change = *to != Statement::Work
+            || self.find(space, name).is_some()
+            || space == Space::Prepared && self.text(name).is_some();
+        is_change.then(|| Change::new(space, name, to.clone()))
     }
 
     /// Tentatively records the name that a sent Parse, Bind or Close changes.
     /// [`confirm`](Self::confirm) or [`discard`](Self::discard) follows, in the order of the
     /// messages.
-    pub(crate) fn propose(&mut self, Change(space, name, to): Change) -> Result<(), ErrorResponse> {
-        if self.confirmed[space as usize].len() >= limits::MAX_NAMES && to != Statement::Work {
+    pub(crate) fn propose(&mut self, change: Change) -> Result<(), ErrorResponse> {
+        let is_full = self.confirmed[change.space as usize].len() >= limits::MAX_NAMES;
+        if is_full && change.to != Statement::Work {
             let message = format!(
                 "this connection has more than {} prepared utility statements; close those that \
                  it no longer needs",
@@ -73,17 +110,28 @@ impl Names {
                 &message,
             ));
         }
-        self.unconfirmed.push_back((space, name, to));
+        self.unconfirmed.push_back(change);
         Ok(())
     }
 
     pub(crate) fn confirm(&mut self) {
-        match self.unconfirmed.pop_front() {
-            Some((space, name, Statement::Work)) => self.confirmed[space as usize].remove(&name),
-            Some((space, name, statement)) => {
-                self.confirmed[space as usize].insert(name, statement)
-            }
-            None => None,
+        let Some(Change {
+            space,
+            name,
+            to,
+            text,
+        }) = self.unconfirmed.pop_front()
+        else {
+            return;
+        };
+        match text {
+            Some(text) => drop(self.texts.insert(name.clone(), text)),
+            None if space == Space::Prepared => drop(self.texts.remove(&name)),
+            None => {}
+        }
+        match to {
+            Statement::Work => self.confirmed[space as usize].remove(&name),
+            statement => self.confirmed[space as usize].insert(name, statement),
         };
     }
 
@@ -95,8 +143,14 @@ impl Names {
     pub(crate) fn deallocate(&mut self, name: Option<&[u8]>) {
         let prepared = &mut self.confirmed[Space::Prepared as usize];
         match name {
-            Some(name) => drop(prepared.remove(significant(name))),
-            None => prepared.retain(|name, _| name.is_empty()),
+            Some(name) => {
+                prepared.remove(significant(name));
+                self.texts.remove(significant(name));
+            }
+            None => {
+                prepared.retain(|name, _| name.is_empty());
+                self.texts.retain(|name, _| name.is_empty());
+            }
         }
     }
 
@@ -108,4 +162,20 @@ impl Names {
 
 /// The name of a prepared statement or portal, and the statement that the name will refer to.
 #[derive(Debug)]
-pub(crate) struct Change(Space, Box<[u8]>, Statement);
+pub(crate) struct Change {
+    space: Space,
+    name: Box<[u8]>,
+    to: Statement,
+    text: Option<Box<[u8]>>,
+}
+
+impl Change {
+    fn new(space: Space, name: &[u8], to: Statement) -> Self {
+        Self {
+            space,
+            name: significant(name).into(),
+            to,
+            text: None,
+        }
+    }
+}

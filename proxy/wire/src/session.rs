@@ -10,6 +10,7 @@ mod server;
 mod shortcut;
 mod skip;
 mod state;
+mod turns;
 
 use std::collections::VecDeque;
 
@@ -17,7 +18,7 @@ use accede_proto::Xid;
 use bytes::{Buf as _, BytesMut};
 
 pub use self::commit::Rows;
-use self::{begin::Begin, commit::Commit, held::Held, shortcut::Shortcut, skip::Skip};
+use self::{begin::Begin, commit::Commit, held::Held, shortcut::Shortcut, skip::Skip, turns::Turn};
 pub(crate) use self::{client::large_objects, output::REFUSED};
 use crate::{
     Client, Doubt, ErrorResponse, Rules, Scope, limits,
@@ -90,6 +91,10 @@ struct Transaction {
     /// The snapshot that the server returned when the proxy first set `accede.xid` in this
     /// transaction.
     snapshot: Option<String>,
+    /// The latest snapshot that precedes the statements behind all `doubts`.
+    snapshot_for_doubts: Option<String>,
+    /// The client has run a statement that the rules have not seen.
+    has_unseen_work: bool,
     has_changes: bool,
     /// The row images that the capture has announced.
     images: String,
@@ -151,6 +156,7 @@ impl Rest {
 ///    [`take_failure`](Self::take_failure) shows that its commit has already failed.
 /// 3. If [`lock_wanted`](Self::lock_wanted) returns names, look at those tables, and start over.
 ///    Also start over after answering [`rewrite_wanted`](Self::rewrite_wanted).
+///    While it [`awaits_turn`](Self::awaits_turn), go on until you can [`end_wait`](Self::end_wait).
 /// 4. Write the output in [`io`](Self::io), and read the input that the session wants.
 #[derive(Debug)]
 pub struct Session<R> {
@@ -178,6 +184,7 @@ pub struct Session<R> {
     shortcut: Option<Shortcut>,
     skip: Skip,
     lock: Lock,
+    turn: Turn,
     losses: Vec<Loss>,
     /// The client has sent a write since the last ReadyForQuery, so an error fails that write.
     has_sent_write: bool,
@@ -224,6 +231,7 @@ impl<R: Rules> Session<R> {
             shortcut: None,
             skip: Skip::None,
             lock: Lock::None,
+            turn: Turn::default(),
             losses: Vec::new(),
             has_sent_write: false,
             has_terminated: false,
@@ -295,6 +303,11 @@ impl<R: Rules> Session<R> {
     /// transaction.
     pub fn snapshot(&self) -> Option<&str> {
         self.transaction.snapshot.as_deref()
+    }
+
+    /// The latest snapshot that precedes the statements behind [`take_doubts`](Self::take_doubts).
+    pub fn snapshot_for_doubts(&self) -> Option<&str> {
+        self.transaction.snapshot_for_doubts.as_deref()
     }
 
     /// The row images that the capture will probably report at the commit of the open transaction.

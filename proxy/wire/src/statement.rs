@@ -82,6 +82,28 @@ impl Statement {
 /// A statement of the proxy's own: its text, and its parameters in text format.
 pub type Request = (String, Vec<String>);
 
+/// When a statement may go to the server.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Start {
+    /// At once.
+    Now,
+    /// At once, but after a join, which returns a new snapshot.
+    AfterSnapshot,
+    /// After [`end_wait`](crate::Session::end_wait), and such a join.
+    AfterWait,
+}
+
+/// What has happened to the open transaction.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Event<'a> {
+    /// A join has returned this snapshot.
+    Snapshot(&'a str),
+    /// The client is about to roll back to a savepoint.
+    RollbackToSavepoint,
+    /// The server has no open transaction anymore.
+    End,
+}
+
 /// Classifies SQL for a session, and provides the statements that join a global transaction.
 pub trait Rules {
     /// Classifies the SQL text of a Query or a Parse message. Without an XID, only the start of a
@@ -118,6 +140,21 @@ pub trait Rules {
 
     /// Notes a statement in [`Scope::Plain`] whose text shows that it writes rows.
     fn note_unmarked_write(&self) {}
+
+    /// Precedes each statement that may read or write rows in a scope that the proxy
+    /// [`checks`](Self::checks). `sql` is `None` if the text is unknown. `values` are the formats and
+    /// values of a Bind.
+    fn before_statement(
+        &self,
+        _xid: Option<Xid>,
+        _sql: Option<&[u8]>,
+        _values: Option<&[u8]>,
+    ) -> Start {
+        Start::Now
+    }
+
+    /// Follows an event in the open transaction.
+    fn note(&self, _event: Event<'_>) {}
 
     /// Notes that the client has read rows under this XID, no earlier than the snapshot.
     fn note_read(&self, _xid: Xid, _snapshot: &str) {}

@@ -30,6 +30,7 @@ mod sweeper;
 #[cfg(test)]
 pub(crate) mod tests;
 mod three_phase_timeout;
+mod turns;
 
 use std::{fmt, sync::Arc, time::Duration};
 

@@ -35,9 +35,9 @@ use super::{
 };
 
 /// The session's connection, and the `authorization` header for calls on it.
-type Connection = (Channel, Option<AsciiMetadataValue>);
+pub(super) type Connection = (Channel, Option<AsciiMetadataValue>);
 
-fn authorized<T>(message: T, authorization: Option<AsciiMetadataValue>) -> Request<T> {
+pub(super) fn authorized<T>(message: T, authorization: Option<AsciiMetadataValue>) -> Request<T> {
     let mut request = Request::new(message);
     if let Some(value) = authorization {
         request.metadata_mut().insert("authorization", value);

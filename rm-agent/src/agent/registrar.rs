@@ -37,8 +37,10 @@ use crate::registrar::{
     EscrowLock, LockKey, RefusalCode, Refused, Registered, Registrar, Registration, RowCheck,
     held::{Hold, HoldRequest, Holding},
     may_join,
+    turns::Turns,
 };
 
+use super::monitor::{Connection, authorized};
 use request::{Branch, Withdrawal, deliver};
 
 /// The XID that is sent for a local transaction outside any global transaction.
@@ -58,6 +60,9 @@ pub(super) struct SessionRegistrar {
     registered: Mutex<HashMap<(Xid, u32), Branch>>,
     /// Notified when the last registered branch has reported its outcome.
     idle: Notify,
+    pub(super) turns: Arc<Turns>,
+    /// The connection of the current session, for the calls beside it.
+    pub(super) connection: Mutex<Option<Connection>>,
 }
 
 impl SessionRegistrar {
@@ -73,6 +78,8 @@ impl SessionRegistrar {
             last_request: AtomicU64::new(0),
             registered: Mutex::new(HashMap::new()),
             idle: Notify::new(),
+            turns: Arc::new(Turns::new()),
+            connection: Mutex::default(),
         }
     }
 
@@ -271,21 +278,25 @@ impl Registrar for SessionRegistrar {
         }
     }
 
-    fn undo_waits(&self, xid: Xid, branch: u32, waits_for: String) -> BoxFuture<'_, ()> {
+    fn undo_waits(&self, wait: v1::UndoWait) -> BoxFuture<'_, ()> {
         Box::pin(async move {
-            let body = RequestBody::UndoWaits(v1::UndoWaits {
-                xid: xid.as_u64(),
-                branch,
-                waits_for,
-            });
-            let session = self.session.borrow().clone();
-            // An older coordinator refuses the report. If it could not respond, it would log that.
-            if let Some(session) = session
-                && let Err(error) = session.call(body, Call::once(REPORT_LOCK_WAITS)).await
+            let Some((channel, authorization)) = self.connection.lock().clone() else {
+                return;
+            };
+            let mut request = authorized(wait, authorization);
+            request.set_timeout(REPORT_LOCK_WAITS);
+            // An older coordinator refuses the report.
+            if let Err(status) = v1::undos_client::UndosClient::new(channel)
+                .report(request)
+                .await
             {
-                tracing::debug!(%xid, ?error, "cannot report what an undo waits for");
+                tracing::debug!(%status, "cannot report what an undo waits for");
             }
         })
+    }
+
+    fn turns(&self) -> Option<&Arc<Turns>> {
+        Some(&self.turns)
     }
 
     fn lock_waits(&self, seen: v1::LockWaitsSeen) -> BoxFuture<'_, Option<Vec<v1::Victim>>> {

@@ -13,7 +13,10 @@ use futures_util::future::{BoxFuture, join_all};
 use parking_lot::Mutex;
 use tonic::{metadata::AsciiMetadataValue, transport::Channel};
 
-use super::{clusters::Clusters, monitor::Monitor, orders::Orders, participant::Participant};
+use super::{
+    clusters::Clusters, monitor::Monitor, orders::Orders, participant::Participant,
+    resource::Resource, turns::TurnSession,
+};
 
 pub(super) struct AgentRole {
     pub(super) name: String,
@@ -26,6 +29,7 @@ pub(super) struct AgentRole {
     announced: Mutex<Vec<usize>>,
     /// The trace context that the coordinator has sent ahead of the next order.
     traced: Mutex<Option<Traced>>,
+    turns: TurnSession,
 }
 
 impl AgentRole {
@@ -36,6 +40,7 @@ impl AgentRole {
         monitors: Vec<Arc<Monitor>>,
         clusters: Arc<Clusters>,
         announce: Option<Announce>,
+        turns: TurnSession,
     ) -> Self {
         Self {
             name,
@@ -46,6 +51,7 @@ impl AgentRole {
             announce,
             announced: Mutex::new(Vec::new()),
             traced: Mutex::default(),
+            turns,
         }
     }
 
@@ -66,6 +72,7 @@ impl Role<BranchFrames> for AgentRole {
         channel: Channel,
         authorization: Option<AsciiMetadataValue>,
     ) -> BoxFuture<'_, ()> {
+        self.turns.dialed((channel.clone(), authorization.clone()));
         let reports = self.monitors.iter().map(|monitor| {
             monitor.dialed(
                 self.name_without_host(),
@@ -77,6 +84,7 @@ impl Role<BranchFrames> for AgentRole {
     }
 
     fn disconnected(&self) {
+        self.turns.disconnected();
         for monitor in &self.monitors {
             monitor.disconnected();
         }
@@ -132,9 +140,14 @@ impl Role<BranchFrames> for AgentRole {
         for monitor in &self.monitors {
             monitor.opened.notify_one();
         }
-        for index in self.announced.lock().drain(..) {
-            self.orders[index].resource().take(cluster);
-        }
+        let announced = std::mem::take(&mut *self.announced.lock());
+        let resources = announced.iter().map(|&index| self.orders[index].resource());
+        let is_database =
+            |it: &&Arc<Resource>| it.announcement().is_some_and(|it| it.database.is_some());
+        let databases = resources.clone().filter(is_database);
+        self.turns
+            .open(databases.map(|it| it.name.to_string()).collect());
+        resources.for_each(|resource| resource.take(cluster));
         Ok(self
             .announce
             .iter()

@@ -29,6 +29,7 @@ use super::{
     role::AgentRole,
     sweeper::Sweeper,
     three_phase_timeout::TimeoutResolver,
+    turns::TurnSession,
 };
 use crate::{Error, Registrar};
 
@@ -195,6 +196,7 @@ impl Prepared {
             monitors,
             clusters,
             self.announce,
+            TurnSession::new(Arc::clone(&self.registrar)),
         ));
         for (orders, first) in orders.iter().zip(results) {
             let attach = attach::attach(

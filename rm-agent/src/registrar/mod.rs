@@ -5,6 +5,7 @@
 
 mod error;
 pub(crate) mod held;
+pub(crate) mod turns;
 
 use std::{sync::Arc, time::Duration};
 
@@ -257,6 +258,13 @@ pub trait Registrar: Send + Sync + 'static {
     /// lasts, so losing one is harmless.
     fn blocked(&self, xid: Xid);
 
+    /// The turns in which writers wait for rows before they lock them. It is not part of this crate's
+    /// stable API.
+    #[doc(hidden)]
+    fn turns(&self) -> Option<&Arc<turns::Turns>> {
+        None
+    }
+
     /// Reports who blocks whom in a database. Returns the waiters that were rolled back to end a
     /// deadlock, or `None` without a response.
     #[doc(hidden)]
@@ -267,8 +275,8 @@ pub trait Registrar: Send + Sync + 'static {
 
     /// Reports, for operators, which lock the undo of a branch is waiting for, and behind whom.
     #[doc(hidden)]
-    fn undo_waits(&self, xid: Xid, branch: u32, waits_for: String) -> BoxFuture<'_, ()> {
-        drop((xid, branch, waits_for));
+    fn undo_waits(&self, wait: accede_proto::v1::UndoWait) -> BoxFuture<'_, ()> {
+        drop(wait);
         Box::pin(std::future::ready(()))
     }
 

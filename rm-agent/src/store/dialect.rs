@@ -33,7 +33,9 @@ use super::{
 };
 use crate::{
     at::{
+        access::Syntax,
         codec::{self, UndoRecord},
+        named::keys::Parameter,
         savepoint::SavepointCommand,
         table,
     },
@@ -250,6 +252,9 @@ pub(super) trait Dialect: Poolable + Driver {
 
     /// Whether a statement can wait for the locks of other transactions.
     const STATEMENTS_WAIT: bool = true;
+    /// How statements are read in order to take turns and to track reads. With one writer at a time,
+    /// neither is needed.
+    const SYNTAX: Option<Syntax> = None;
     /// Whether a new savepoint replaces an older one with the same name.
     const SAVEPOINTS_REPLACE: bool = false;
     /// Whether the undo record holds each row's intermediate versions, which an undo needs if it
@@ -383,6 +388,19 @@ pub(super) trait Dialect: Poolable + Driver {
 
     /// Whether the statement changes and locks nothing.
     fn only_reads(plan: &Self::Plan) -> bool;
+
+    /// The table in which a statement takes turns at the rows that it names.
+    fn table_for_turns<'p>(
+        _: &mut AtConnection<Self>,
+        _: &'p Self::Plan,
+    ) -> Option<&'p table::Table> {
+        None
+    }
+
+    /// The values that the application has bound to a statement.
+    fn parameters(_: Self::Arguments) -> Vec<Parameter> {
+        Vec::new()
+    }
 
     /// Records which earlier reads the next statement may depend on, so that the commit can detect
     /// a write that is based on a stale read.

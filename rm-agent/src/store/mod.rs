@@ -9,6 +9,7 @@
 #[macro_use]
 mod owned;
 
+mod bound;
 mod dialect;
 pub(crate) mod mariadb;
 pub(crate) mod phase_two;

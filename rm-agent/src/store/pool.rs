@@ -11,6 +11,7 @@ pub(crate) mod retirement;
 #[cfg(feature = "schema")]
 pub(super) mod single;
 mod single_statement;
+mod spare;
 pub(super) mod start_check;
 
 use std::{
@@ -34,6 +35,7 @@ use super::{
     PoolSettings,
     dialect::Dialect,
     phase_two::finish::PhaseTwoError,
+    planning::metadata_cache::MetadataCache,
     pool::{
         builder::{AtPoolBuilder, Connections, Rotation},
         cache::ConnectionCache,
@@ -49,7 +51,7 @@ use super::{
     },
     xa::Ending,
 };
-use crate::{context::Kind, error::Error, limits, registrar::Registrar};
+use crate::{at::access::Access, context::Kind, error::Error, limits, registrar::Registrar};
 
 /// A connection pool for one database whose transactions take part in global transactions. Clones
 /// are cheap and share the connections.
@@ -64,7 +66,7 @@ struct Inner<DB: Dialect> {
     resource: Arc<str>,
     /// Connections for the application.
     connection_cache: Arc<ConnectionCache<DB>>,
-    /// Connections for saga steps.
+    /// Connections for saga steps, and [spare] ones.
     step_cache: Arc<ConnectionCache<DB>>,
     phase_two: Pool<DB>,
     /// A cache over the connections of `phase_two`.
@@ -79,6 +81,7 @@ struct Inner<DB: Dialect> {
     /// poll.
     written: Notify,
     reads: Reads,
+    accesses: MetadataCache<Arc<str>, Arc<Access>>,
     server: Option<Server>,
     retirement: Retirement,
     _rotations: Vec<Rotation>,
@@ -142,6 +145,7 @@ impl<DB: Dialect> AtPool<DB> {
             waiters: Waiters::default(),
             written: Notify::new(),
             reads: Reads::default(),
+            accesses: MetadataCache::new(limits::MAX_REMEMBERED_STATEMENTS),
             retirement,
             server: connections.server,
             _rotations: connections.rotations,
@@ -207,6 +211,10 @@ impl<DB: Dialect> AtPool<DB> {
 
     pub(super) fn first_reads(&self) -> &Reads {
         &self.inner.reads
+    }
+
+    pub(super) fn accesses(&self) -> &MetadataCache<Arc<str>, Arc<Access>> {
+        &self.inner.accesses
     }
 
     pub(super) fn registrar(&self) -> &Arc<dyn Registrar> {
@@ -362,6 +370,8 @@ impl<DB: Dialect> AtPool<DB> {
                 .explained(acquired, &self.inner.resource)
                 .await
         };
+        let spare = || self.inner.step_cache.acquire_connection();
+        let acquire_connection = self.or_spare(xid, acquire_connection, spare);
         Ok(Watch::new(self, xid, None).over(acquire_connection).await?)
     }
 
@@ -375,6 +385,8 @@ impl<DB: Dialect> AtPool<DB> {
         xid: Option<Xid>,
     ) -> Result<PoolConnection<DB>, sqlx::Error> {
         let acquire = self.inner.connection_cache.acquire_uncached(xid);
+        let spare = || self.inner.step_cache.acquire_uncached(None);
+        let acquire = self.or_spare(xid, acquire, spare);
         Watch::new(self, xid, None).over(acquire).await
     }
 

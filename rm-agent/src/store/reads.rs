@@ -2,7 +2,10 @@
 //!
 //! A plain read sees changes that may still be undone. A write that comes after the undo finds no
 //! row lock in its way, and would overwrite the restored row with a value computed from the undone
-//! one. So a branch fails if one of its rows was undone after its transaction first read.
+//! one. So a branch fails if one of its rows was undone after its transaction first read, unless
+//! [`sources`] shows that it cannot have seen anything of the undone transaction.
+
+pub(super) mod sources;
 
 use std::{
     collections::{BTreeSet, HashMap, HashSet},
@@ -13,7 +16,15 @@ use accede_proto::Xid;
 use parking_lot::Mutex;
 use sqlx::SqlStr;
 
-use crate::{at::lock_key::hash, error::Error, limits, registrar::RowLocks};
+use self::sources::{Record, Source, Sources, Undo};
+use super::planning::metadata_cache::MetadataCache;
+use crate::{
+    at::{access::Names, lock_key::hash},
+    clock,
+    error::Error,
+    limits,
+    registrar::RowLocks,
+};
 
 /// The warning for a database that cannot tell which rows were undone.
 pub(super) const NO_UNDO_TRACKING: &str = "the database lacks migration 0008, so a branch can overwrite a row \
@@ -27,7 +38,7 @@ pub(crate) struct Snapshot {
     pub(super) unassigned: i64,
     /// The transactions with ids below `unassigned` that were still running when the snapshot was
     /// taken.
-    pub(super) running: Vec<i64>,
+    pub(super) running: Arc<[i64]>,
 }
 
 impl Snapshot {
@@ -41,14 +52,22 @@ impl Snapshot {
         })
     }
 
+    fn sees(&self, id: i64) -> bool {
+        id < self.unassigned && !self.running.contains(&id)
+    }
+
     /// Combines two snapshots into one that sees only the transactions that both see.
-    pub(super) fn earlier(mut self, other: Self) -> Self {
-        self.unassigned = self.unassigned.min(other.unassigned);
-        self.running.extend(other.running);
-        self.running.retain(|&id| id < self.unassigned);
-        self.running.sort_unstable();
-        self.running.dedup();
-        self
+    pub(super) fn earlier(self, other: Self) -> Self {
+        if self == other {
+            return other;
+        }
+        let unassigned = self.unassigned.min(other.unassigned);
+        let running = self.running.iter().chain(&*other.running).copied();
+        let running: BTreeSet<i64> = running.filter(|&id| id < unassigned).collect();
+        Self {
+            unassigned,
+            running: running.into_iter().collect(),
+        }
     }
 }
 
@@ -67,17 +86,36 @@ struct Reader {
     retried: HashSet<i64>,
     /// The snapshot from before the first read that followed the latest retryable failure.
     again: Option<Snapshot>,
+    /// The snapshot that covers the next read. A failure or a wait for a turn calls for a new one.
+    recent: Option<Snapshot>,
+    sources: Sources,
 }
 
 /// The reads of the global transactions that have used a pool most recently. The agent does not
 /// learn when a transaction ends, so it keeps two generations and drops the older when the newer is
 /// full.
-#[derive(Debug, Default)]
-pub(crate) struct Reads(Mutex<[HashMap<Xid, Reader>; 2]>);
+#[derive(Debug)]
+pub(crate) struct Reads {
+    readers: Mutex<[HashMap<Xid, Reader>; 2]>,
+    /// Lets the readers share the memory of their names.
+    names: Mutex<HashSet<Names>>,
+    /// Whether names hide further tables, as those of views and functions do.
+    hiding: MetadataCache<Names, bool>,
+}
+
+impl Default for Reads {
+    fn default() -> Self {
+        Self {
+            readers: Mutex::default(),
+            names: Mutex::default(),
+            hiding: MetadataCache::new(limits::MAX_REMEMBERED_STATEMENTS),
+        }
+    }
+}
 
 impl Reads {
     fn with<T>(&self, xid: Xid, inspect: impl FnOnce(&mut Reader) -> T) -> Option<T> {
-        let [newer, older] = &mut *self.0.lock();
+        let [newer, older] = &mut *self.readers.lock();
         newer
             .get_mut(&xid)
             .or_else(|| older.get_mut(&xid))
@@ -91,21 +129,20 @@ impl Reads {
 
     /// The snapshot that covers the transaction's next read, or `None` if a new one is needed.
     pub(super) fn current(&self, xid: Xid) -> Option<Snapshot> {
-        self.with(xid, |reader| match reader.retried.is_empty() {
-            true => Some(reader.first.clone()),
-            false => reader.again.clone(),
-        })?
+        self.with(xid, |reader| reader.recent.clone())?
     }
 
     pub(super) fn note(&self, xid: Xid, snapshot: Snapshot) {
-        let [newer, older] = &mut *self.0.lock();
+        let [newer, older] = &mut *self.readers.lock();
         let known = newer.remove(&xid).or_else(|| older.remove(&xid));
         if newer.len() >= limits::MAX_REMEMBERED_READERS {
             *older = std::mem::take(newer);
         }
         let reader = match known {
             None => Reader {
-                first: snapshot,
+                first: snapshot.clone(),
+                recent: Some(snapshot),
+                sources: Sources::default(),
                 retried: HashSet::new(),
                 again: None,
             },
@@ -114,11 +151,88 @@ impl Reads {
                     let again = reader.again.into_iter();
                     reader.again = Some(again.fold(snapshot.clone(), Snapshot::earlier));
                 }
+                reader.recent.get_or_insert_with(|| snapshot.clone());
                 reader.first = reader.first.earlier(snapshot);
                 reader
             }
         };
         newer.insert(xid, reader);
+    }
+
+    /// Records through which names a statement reads, once its local transaction has a snapshot for it.
+    pub(super) fn note_source(&self, xid: Option<Xid>, basis: &mut Basis, names: Names) {
+        basis.sources.add(Source {
+            names,
+            snapshot: basis.renewed.as_ref().or(basis.snapshot.as_ref()).cloned(),
+            is_locked: false,
+        });
+        self.share(xid, basis);
+    }
+
+    /// Adds a local transaction's new sources to those of its global transaction, if that has read.
+    pub(super) fn share(&self, xid: Option<Xid>, basis: &mut Basis) {
+        let new = &basis.sources.0[basis.shared_sources..];
+        let add = |reader: &mut Reader| {
+            let mut known = self.names.lock();
+            if known.len() >= limits::MAX_REMEMBERED_STATEMENTS {
+                known.clear();
+            }
+            for source in new {
+                let names = known.get(&source.names).unwrap_or(&source.names).clone();
+                known.insert(names.clone());
+                reader.sources.add(Source {
+                    names,
+                    snapshot: source.snapshot.clone(),
+                    is_locked: false,
+                });
+            }
+        };
+        if let Some(xid) = xid.filter(|_| !new.is_empty())
+            && self.with(xid, add).is_some()
+        {
+            basis.shared_sources = basis.sources.0.len();
+        }
+    }
+
+    /// Records that a statement has waited for its turn, perhaps for an undo that later reads will see.
+    pub(super) fn note_wait(&self, xid: Option<Xid>, basis: &mut Basis) {
+        let has_read = xid.and_then(|xid| self.with(xid, |reader| reader.recent = None));
+        basis.is_outdated = basis.snapshot.is_some();
+        basis.spans_wait |= basis.is_outdated || has_read.is_some();
+    }
+
+    /// Finds a transaction that has undone one of the keys in `check`, after this one may have seen its
+    /// changes. `records` are all of each candidate. `hides_tables` asks the catalog about some names.
+    pub(super) async fn seen_undo<F: Future<Output = Result<bool, sqlx::Error>>>(
+        &self,
+        (xid, basis): (Option<Xid>, &Basis),
+        ((since, keys), records): (&Check, Vec<Record>),
+        hides_tables: impl Fn(Names) -> F,
+    ) -> Result<Option<Xid>, sqlx::Error> {
+        let undos = Undo::all_in(records, since, keys);
+        if undos.is_empty() {
+            return Ok(None);
+        }
+        let earlier = xid.and_then(|xid| self.with(xid, |reader| reader.sources.clone()));
+        let mut sources = earlier.unwrap_or_default();
+        sources.0.extend(basis.sources.0.iter().cloned());
+        for (undone, names) in sources.suspects(&undos) {
+            let Some(names) = names else {
+                return Ok(Some(undone));
+            };
+            let hides = match self.hiding.peek(names) {
+                Some(known) => known,
+                None => {
+                    let (began, hides) = (clock::now(), hides_tables(names.clone()).await?);
+                    self.hiding.insert(names.clone(), hides, began);
+                    hides
+                }
+            };
+            if hides {
+                return Ok(Some(undone));
+            }
+        }
+        Ok(None)
     }
 
     /// The basis of a local transaction that begins now.
@@ -149,13 +263,13 @@ impl Reads {
     /// again.
     pub(super) fn note_retry(&self, xid: Xid, basis: &Basis) {
         if !basis.follows_reads {
-            for generation in &mut *self.0.lock() {
+            for generation in &mut *self.readers.lock() {
                 generation.remove(&xid);
             }
         } else if !basis.keys.is_empty() {
             self.with(xid, |reader| {
                 reader.retried.extend(&basis.keys);
-                reader.again = None;
+                (reader.again, reader.recent) = (None, None);
             });
         }
     }
@@ -226,6 +340,17 @@ pub(super) struct Basis {
     /// The names of the tables whose values the transaction overwrites. An unknown name is empty.
     pub(super) assigned: BTreeSet<Arc<str>>,
     queries: Vec<SqlStr>,
+    pub(super) sources: Sources,
+    /// How many of `sources` the global transaction has.
+    pub(super) shared_sources: usize,
+    /// A snapshot for the statements after a wait for a turn, if they see more than `snapshot` does.
+    pub(super) renewed: Option<Snapshot>,
+    /// There has been such a wait since the latest snapshot.
+    pub(super) is_outdated: bool,
+    /// There has been one since the first read, so an undo in between is likely.
+    pub(super) spans_wait: bool,
+    /// The next statement reads rows that it does not lock.
+    pub(super) is_reading: bool,
 }
 
 impl Basis {
@@ -236,6 +361,7 @@ impl Basis {
     /// Records a query. It `is_plain` unless it locks its rows.
     pub(super) fn note_select(&mut self, is_plain: bool, sql: Option<&SqlStr>) {
         self.reads |= is_plain;
+        self.is_reading = is_plain;
         self.returns |= is_plain;
         self.builds_on_reads = true;
         if self.queries.len() < QUERIES {
@@ -246,6 +372,7 @@ impl Basis {
     /// Records a write that `reads` other rows, and the table whose values it overwrites, if any.
     pub(super) fn note_write(&mut self, reads: bool, assigned: Option<&Arc<str>>) {
         self.reads |= reads;
+        self.is_reading = reads;
         self.builds_on_reads |= assigned.is_some();
         self.assigned.extend(assigned.cloned());
     }

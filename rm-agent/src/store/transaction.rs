@@ -19,6 +19,7 @@ mod run;
 pub(super) mod savepoint;
 pub(super) mod state;
 pub(super) mod statement;
+pub(super) mod turns;
 pub(crate) mod watch;
 pub(crate) mod writes;
 

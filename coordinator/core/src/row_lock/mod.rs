@@ -71,6 +71,10 @@ impl RowLocks {
         self.next_ticket
     }
 
+    pub(crate) fn exclusive_holder(&self, resource: &Resource, key: &LockKey) -> Option<Xid> {
+        self.rows.get(resource)?.get(key)?.exclusive_holder()
+    }
+
     /// Returns a row's holders and waiters, for display.
     pub(crate) fn status(&self, resource: &Resource, key: &LockKey) -> Option<RowLockStatus> {
         let row = self.rows.get(resource)?.get(key)?;

@@ -51,6 +51,10 @@ pub(super) struct Queued {
 }
 
 impl Row {
+    pub(super) fn exclusive_holder(&self) -> Option<Xid> {
+        self.exclusive.map(|holder| holder.xid)
+    }
+
     /// Returns the row's holders with their modes: the exclusive holder, then one item for each
     /// branch's shared or escrow lock.
     pub(super) fn holds(&self) -> impl Iterator<Item = (Xid, &LockMode)> {

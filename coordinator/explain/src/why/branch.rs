@@ -234,12 +234,6 @@ impl Why {
         let name = name(branch);
         let name = name.strip_prefix('b').unwrap_or(&name);
         self.add_sentence(format!("B{name} {state}{failures}."));
-        if !branch.undo_waits_for.is_empty() {
-            self.add_sentence(format!(
-                "Its undo is waiting for {}.",
-                branch.undo_waits_for
-            ));
-        }
         if let Some(problem) = &branch.problem {
             self.problem(problem);
         }
@@ -259,7 +253,9 @@ impl Why {
     }
 
     fn problem(&mut self, problem: &PhaseTwoProblem) {
-        if !problem.reason.is_empty() {
+        if problem.kind == accede_proto::waits::UNDO_WAITS {
+            self.add_sentence(format!("Right now, {}", full_stop(&problem.reason)));
+        } else if !problem.reason.is_empty() {
             self.add_sentence(format!("Last error: {}", full_stop(&problem.reason)));
         }
         if !problem.difference.is_empty() {

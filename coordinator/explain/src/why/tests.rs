@@ -61,13 +61,17 @@ fn assert_parts(why: &Why, parts: &[&str]) {
 #[test]
 fn lock_that_an_undo_waits_for_is_named_and_escaped() {
     let waiting = BranchDetail {
-        undo_waits_for: "a row of stock, behind session 7 (application \x1b[2J)".to_owned(),
+        problem: Some(PhaseTwoProblem {
+            kind: accede_proto::waits::UNDO_WAITS.to_owned(),
+            reason: "its undo is waiting for a row of stock, behind session 7 (\x1b[2J)".to_owned(),
+            ..PhaseTwoProblem::default()
+        }),
         ..branch(1, "stock-db", "finishing")
     };
     let why = why(&transaction(Status::RollingBack, vec![waiting]));
     assert_parts(
         &why,
-        &["Its undo is waiting for a row of stock, behind session 7"],
+        &["Right now, its undo is waiting for a row of stock, behind session 7"],
     );
     assert!(!why.to_text().contains('\x1b'));
 }

@@ -1,6 +1,9 @@
 //! Explains whom a transaction waits for in its databases, and who waits for it there.
 
-use accede_proto::v1::{DatabaseWait, DatabaseWaits};
+use accede_proto::{
+    v1::{DatabaseWait, DatabaseWaits},
+    waits::QUEUED,
+};
 
 use super::Why;
 use crate::{text, waits::session, words};
@@ -54,6 +57,7 @@ impl Why {
             return;
         }
         let who = match waiter.xid {
+            _ if waiter.state == QUEUED => "it".to_owned(),
             0 => format!("plain session {} in turn", waiter.pid),
             _ => format!("its session {}", waiter.pid),
         };

@@ -245,6 +245,12 @@ impl Reader {
             Some(Body::CheckLocks(wire)) => {
                 let resource = self.resource(&wire.resource)?;
                 let check = convert::check_locks(&wire, Arc::clone(&resource))?;
+                if wire.xid == 0 {
+                    let now = context.clock.at();
+                    context
+                        .lock_waits
+                        .note_ordinary(now, &resource, &check.locks);
+                }
                 let ask = BranchAsk::Join(check.xid, resource);
                 job(Command::CheckLocks(check), ask)
             }
@@ -355,17 +361,6 @@ impl Reader {
             }
             Some(Body::LockWaitsSeen(seen)) => {
                 self.lock_waits_seen(context, tag, seen).map(|()| None)
-            }
-            Some(Body::UndoWaits(wire)) => {
-                let (key, waits_for) = convert::undo_waits(wire)?;
-                context
-                    .orders
-                    .note_undo_wait(self.session.agent, key, waits_for);
-                if tag != 0 {
-                    self.session
-                        .push(tag, branch_event::Body::Accepted(Empty {}));
-                }
-                Ok(None)
             }
             Some(Body::Announce(announce)) => self.registrations.announce(announce).map(|()| None),
             Some(Body::Open(_)) => Err(Box::new(refusal::invalid(

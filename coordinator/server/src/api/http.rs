@@ -10,7 +10,7 @@ use accede_proto::v1::{
     keys_server::KeysServer, lockouts_server::LockoutsServer, locks_server::LocksServer,
     operator_server::OperatorServer, pools_server::PoolsServer, processes_server::ProcessesServer,
     registry_server::RegistryServer, sequences_server::SequencesServer,
-    transactions_server::TransactionsServer,
+    transactions_server::TransactionsServer, turns_server::TurnsServer, undos_server::UndosServer,
 };
 use axum::{
     Router,
@@ -36,6 +36,8 @@ use crate::{
         processes::{self, ProcessesService},
         registry::RegistryService,
         transactions::TransactionsService,
+        turns::TurnsService,
+        undos::UndosService,
     },
     cluster::route,
     context::ServerContext,
@@ -85,6 +87,8 @@ pub(crate) async fn routes(
         .add_service(DatabasesServer::new(DatabasesService(Arc::clone(context))))
         .add_service(LockoutsServer::new(DatabasesService(Arc::clone(context))))
         .add_service(PoolsServer::new(PoolsService(Arc::clone(context))))
+        .add_service(TurnsServer::new(TurnsService(Arc::clone(context))))
+        .add_service(UndosServer::new(UndosService(Arc::clone(context))))
         .add_service(LocksServer::new(locks.clone()))
         .add_service(SequencesServer::new(locks))
         .add_service(RegistryServer::new(RegistryService(Arc::clone(context))))

@@ -27,6 +27,8 @@ mod search;
 mod subscriptions;
 pub(crate) mod transactions;
 mod transactions_session;
+mod turns;
+mod undos;
 
 use std::{
     pin::Pin,

@@ -262,7 +262,16 @@ impl OperatorService {
             _ => step.map_or("", |_| convert::saga::direction(branch)),
         };
         let order = self.context.orders.of_branch(xid, branch);
-        let undo_wait = self.context.orders.undo_wait((xid, branch.id()));
+        let mut problem = branch.problem().map(|problem| PhaseTwoProblem {
+            kind: branch.status().as_str().to_owned(),
+            reason: problem.reason.clone(),
+            difference: problem.difference.clone(),
+            repair_statement: problem.repair_statement.clone(),
+        });
+        if let Some(reason) = self.context.orders.undo_wait((xid, branch.id())) {
+            let problem = problem.get_or_insert_default();
+            (problem.kind, problem.reason) = (accede_proto::waits::UNDO_WAITS.to_owned(), reason);
+        }
         let (mut agent, waits) = self.agent_of(xid, branch, &order);
         let held = of.held().iter().find(|held| held.branch() == branch.id());
         let holder = held.map(|_| order.own_agent);
@@ -283,12 +292,7 @@ impl OperatorService {
             attempt: branch.attempt().0,
             failures: branch.failures(),
             next_attempt_in_ms: branch.next_attempt_at().map_or(0, |at| at.since(now)),
-            problem: branch.problem().map(|problem| PhaseTwoProblem {
-                kind: branch.status().as_str().to_owned(),
-                reason: problem.reason.clone(),
-                difference: problem.difference.clone(),
-                repair_statement: problem.repair_statement.clone(),
-            }),
+            problem,
             waiting_for_agent: waits || is_abandoned,
             agent,
             payload_bytes: u32::try_from(input.unwrap_or(branch.payload()).len())
@@ -299,7 +303,6 @@ impl OperatorService {
             held: held.is_some(),
             commits_last: held.is_some_and(core::Held::commits_last),
             only_read: branch.only_read(),
-            undo_waits_for: undo_wait.unwrap_or_default(),
             application: crate::dispatch::route::bound_application(branch)
                 .map(ToString::to_string)
                 .unwrap_or_default(),

@@ -133,7 +133,7 @@ impl OperatorService {
                 .orders
                 .undo_wait((transaction.xid(), branch.id()));
             situation.problem = undo_wait
-                .map(|lock| brief(&format!("its undo is waiting for {lock}")))
+                .map(|wait| brief(&wait))
                 .or_else(|| branch.problem().map(|problem| brief(&problem.reason)))
                 .unwrap_or_default();
             situation.attempts = branch.attempt().0;

@@ -35,6 +35,7 @@ impl Settings {
             "dtm_timeout_to_fail" => server.dtm.timeout_to_fail = duration()?,
             "dtm_retry_interval" => server.dtm.retry_interval = duration()?,
             "max_branches" => server.max_branches = number()? as u32,
+            "wait_first" => server.wait_first = value == "true",
             "members" => {
                 let names = value.split([' ', ',']).filter(|name| !name.is_empty());
                 server.members = names.map(str::to_owned).collect();
@@ -130,6 +131,7 @@ pub(super) fn default_of(key: &str, server: &ServerConfig) -> String {
         "archive_bytes" => server.archive_bytes.to_string(),
         "worker_threads" => limits::WORKER_THREADS.to_string(),
         "max_branches" => server.max_branches.to_string(),
+        "wait_first" => server.wait_first.to_string(),
         "seata_xa_strict" => server.seata_xa_strict.to_string(),
         "dtm_request_timeout" => value::show_duration(server.dtm.request_timeout),
         "dtm_timeout_to_fail" => value::show_duration(server.dtm.timeout_to_fail),

@@ -85,6 +85,8 @@ pub struct ServerConfig {
     pub retention_transactions: u64,
     /// The maximum number of branches per transaction.
     pub max_branches: u32,
+    /// Whether writers wait for their turn at a row before they lock it.
+    pub wait_first: bool,
     /// The directory for the archive of ended transactions. `None` disables the archive.
     pub archive: Option<PathBuf>,
     /// The maximum size of the archive in bytes. The oldest file is deleted first.
@@ -179,6 +181,7 @@ impl ServerConfig {
             retention: Duration::from_millis(core_limits::RETENTION_MS),
             retention_transactions: core_limits::RETENTION_TRANSACTIONS,
             max_branches: core_limits::BRANCHES,
+            wait_first: true,
             archive: None,
             archive_bytes: limits::ARCHIVE_BYTES,
             saga_callbacks: Vec::new(),

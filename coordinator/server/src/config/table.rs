@@ -39,7 +39,7 @@ impl Setting {
 }
 
 /// All settings.
-pub static SETTINGS: [Setting; 45] = [
+pub static SETTINGS: [Setting; 46] = [
     Setting {
         key: "listen",
         flag: "listen",
@@ -230,6 +230,14 @@ pub static SETTINGS: [Setting; 45] = [
             min: core_limits::MAX_BRANCHES as u64,
             max: core_limits::MAX_BRANCH_LIMIT as u64,
         },
+    },
+    Setting {
+        key: "wait_first",
+        flag: "wait-first",
+        allowed: "true or false",
+        about: "Let AT's writers wait for their turn at a busy row before they lock it. Otherwise \
+         they wait at their commit, and fail if the row's owner rolls back.",
+        kind: Kind::Switch,
     },
     Setting {
         key: "archive",

@@ -333,22 +333,23 @@ impl Orders {
         }
     }
 
-    /// Records what an undo waits for, if its order was sent to this agent.
-    pub(crate) fn note_undo_wait(&self, agent: ProcessId, key: (Xid, BranchId), waits_for: String) {
+    /// Records what an undo waits for, if its order is for this resource.
+    pub(crate) fn note_undo_wait(&self, resource: &str, key: (Xid, BranchId), waits_for: String) {
         let mut table = self.table.lock();
         if let Some(open) = table.open.get_mut(&key)
-            && open.sent.is_some_and(|sent| sent.to == agent)
+            && *open.order.resource == *resource
         {
             open.undo_wait = Some((waits_for, clock::now()));
         }
     }
 
-    /// What a branch's undo waits for, if its agent has said so lately.
+    /// Says what a branch's undo waits for, if its agent has reported that lately.
     pub(crate) fn undo_wait(&self, key: (Xid, BranchId)) -> Option<String> {
         let table = self.table.lock();
         let (waits_for, at) = table.open.get(&key)?.undo_wait.as_ref()?;
         let age_ms = (clock::now() - *at).as_millis();
-        (age_ms <= u128::from(DATABASE_WAITS_KEPT_MS)).then(|| waits_for.clone())
+        (age_ms <= u128::from(DATABASE_WAITS_KEPT_MS))
+            .then(|| format!("its undo is waiting for {waits_for}"))
     }
 
     /// Retries the orders that could not be sent.

@@ -35,7 +35,7 @@ pub(crate) fn of(path: &str) -> (Kind, Option<Right>) {
     let right = match service {
         "Transactions" | "Actions" | "Keys" | "Locks" | "Pools" | "Sequences" => Right::Decide,
         "Calls" => Right::DecideOrServe,
-        "Branches" | "HalfMessages" => Right::Serve,
+        "Branches" | "HalfMessages" | "Turns" | "Undos" => Right::Serve,
         "Databases" | "Lockouts" if method == "Report" => Right::Serve,
         _ if reads => Right::View,
         _ => Right::Operate,

@@ -1,5 +1,6 @@
 //! Who blocks whom in the databases, as proxies with held sessions report it, and the deadlocks
-//! that no single database can see. Waits for the services' connection pools are kept here too.
+//! that no single database can see. Waits for the services' connection pools and for [`turns`] at
+//! rows are kept here too.
 //!
 //! Reports live only in the leader's memory and expire. A victim is rolled back with the same
 //! command as a branch that has failed, so the log and the state machine know nothing of this.
@@ -9,23 +10,33 @@ mod pools;
 mod report;
 #[cfg(test)]
 mod tests;
+pub(crate) mod turns;
 
 use std::{cmp::Reverse, collections::HashMap, sync::Arc};
 
 use accede_core::{
-    Blocked, Command, ProcessId, Resource, RollBackReason, State, Timestamp, Transaction, Xid,
+    Blocked, Command, LockKey, ProcessId, Resource, RollBackReason, State, Timestamp, Transaction,
+    Xid,
 };
 use accede_proto::{
     retryable,
     v1::{
         DatabaseSession, DatabaseWait, DatabaseWaits, LockWaitsSeen, PoolAdvice, PoolReport,
-        Victim, Victims,
+        TurnEvent, Victim, Victims,
     },
 };
 use parking_lot::Mutex;
 
-use self::{graph::Graph, pools::Pools, report::Report};
-use crate::limits::{DATABASE_WAITS_KEPT_MS, DATABASE_WAITS_SHOWN, DEADLOCK_REPORT_AGE_MS};
+use self::{
+    graph::Graph,
+    pools::Pools,
+    report::Report,
+    turns::{Turns, View},
+};
+use crate::{
+    limits::{DATABASE_WAITS_KEPT_MS, DATABASE_WAITS_SHOWN, DEADLOCK_REPORT_AGE_MS},
+    wire::output::Output,
+};
 
 /// The kinds of waits that the metrics count: who waits, and for whom.
 pub(crate) const KINDS: [&str; 4] = [
@@ -48,6 +59,7 @@ struct Table {
     /// applied yet.
     victims: HashMap<Xid, Timestamp>,
     pools: Pools,
+    turns: Turns,
 }
 
 /// The waits in all databases, for the metrics.
@@ -106,15 +118,22 @@ impl LockWaits {
 
     /// Records who waits for a connection pool, and says whom it should admit.
     pub(crate) fn advise(&self, state: &State, now: Timestamp, report: PoolReport) -> PoolAdvice {
-        let Table { reports, pools, .. } = &mut *self.table.lock();
+        let Table {
+            reports,
+            pools,
+            turns,
+            ..
+        } = &mut *self.table.lock();
         let databases = latest(reports, now, DATABASE_WAITS_KEPT_MS);
-        pools.advise((state, &databases), report, now)
+        pools.advise((state, &databases, turns), report, now)
     }
 
     /// Records that an AT or XA branch waits in its database, for an unknown blocker.
     pub(crate) fn note_blocked(&self, state: &State, now: Timestamp, xid: Xid) {
         if state.transaction(xid).is_some() {
-            self.table.lock().pools.note_blocked(xid, now);
+            let mut table = self.table.lock();
+            table.pools.note_blocked(xid, now);
+            table.turns.note_blocked(xid, now);
         }
     }
 
@@ -128,11 +147,12 @@ impl LockWaits {
     pub(crate) fn first_wait(&self, xid: Xid, now: Timestamp) -> Option<(Resource, u64)> {
         let table = self.table.lock();
         let current = latest(&table.reports, now, DATABASE_WAITS_KEPT_MS);
-        current.into_iter().find_map(|report| {
+        let in_database = current.into_iter().find_map(|report| {
             let blockers = report.blockers(report.waiter_of(xid)?);
             let behind = blockers.map(|blocker| blocker.xid).max()?;
             Some((Arc::clone(&report.resource), behind))
-        })
+        });
+        in_database.or_else(|| table.turns.first_wait(xid))
     }
 
     /// The waits of a transaction and of those that it blocks, or all waits.
@@ -159,9 +179,13 @@ impl LockWaits {
             blocker: Some(without_blockers(blocker)),
         });
         let for_pool = of.and_then(|xid| table.pools.describe(xid, now));
+        let mut for_turns = table.turns.describe(of, now);
+        let more = |count: usize| count.saturating_sub(DATABASE_WAITS_SHOWN) as u64;
+        let more = more(all.len()) + more(for_turns.len());
+        for_turns.truncate(DATABASE_WAITS_SHOWN);
         DatabaseWaits {
-            waits: for_pool.into_iter().chain(waits).collect(),
-            more: all.len().saturating_sub(DATABASE_WAITS_SHOWN) as u64,
+            waits: for_pool.into_iter().chain(for_turns).chain(waits).collect(),
+            more,
         }
     }
 
@@ -179,6 +203,60 @@ impl LockWaits {
             }
         }
         counts
+    }
+}
+
+/// The turns at rows.
+impl LockWaits {
+    fn with_turns<T>(&self, state: &State, with: impl FnOnce(&mut Turns, &View<'_>) -> T) -> T {
+        let databases = &[];
+        with(&mut self.table.lock().turns, &View { state, databases })
+    }
+
+    pub(crate) fn open_turns(
+        &self,
+        session: u64,
+        resources: Vec<Resource>,
+        output: Arc<Output<TurnEvent>>,
+    ) {
+        self.table.lock().turns.open(session, resources, output);
+    }
+
+    pub(crate) fn close_turns(&self, state: &State, now: Timestamp, session: u64) {
+        self.with_turns(state, |turns, view| turns.close(session, view, now));
+    }
+
+    /// Returns whether the caller must start to call [`review_turns`](Self::review_turns).
+    pub(crate) fn take_turn(&self, state: &State, now: Timestamp, request: turns::Request) -> bool {
+        self.with_turns(state, |turns, view| turns.take(request, view, now))
+    }
+
+    pub(crate) fn give_back_turn(&self, state: &State, now: Timestamp, ticket: turns::Id) {
+        self.with_turns(state, |turns, view| turns.give_back(ticket, view, now));
+    }
+
+    /// Ends the turns of a transaction that is decided to commit, has ended or is stuck.
+    pub(crate) fn end_turns(&self, state: &State, now: Timestamp, xid: Xid, is_rolled_back: bool) {
+        self.with_turns(state, |turns, view| {
+            turns.end((xid, is_rolled_back), view, now)
+        });
+    }
+
+    /// Lets the waiters go ahead that are in trouble. Returns whether any still wait.
+    pub(crate) fn review_turns(&self, state: &State, now: Timestamp) -> bool {
+        let Table { reports, turns, .. } = &mut *self.table.lock();
+        let databases = &latest(reports, now, DEADLOCK_REPORT_AGE_MS);
+        turns.review(&View { state, databases }, now)
+    }
+
+    /// Whether others wait for a turn of this transaction.
+    pub(crate) fn is_awaited(&self, xid: Xid) -> bool {
+        self.table.lock().turns.is_awaited(xid)
+    }
+
+    /// Notes that a write outside any global transaction checks these row locks.
+    pub(crate) fn note_ordinary(&self, now: Timestamp, resource: &Resource, keys: &[LockKey]) {
+        self.table.lock().turns.note_ordinary(resource, keys, now);
     }
 }
 

@@ -8,7 +8,7 @@ use std::{
 use accede_core::{State, Timestamp, Xid};
 use accede_proto::v1::{DatabaseSession, DatabaseWait, PoolAdvice, PoolReport};
 
-use super::report::Report;
+use super::{report::Report, turns::Turns};
 use crate::limits::{POOL_PATIENCE_MS, POOL_WAITS_KEPT_MS, REPORTED_POOL_USERS};
 
 /// One report about a pool.
@@ -46,7 +46,7 @@ impl Pools {
     /// Records a report, and answers it. `databases` has the lock waits around held sessions.
     pub(super) fn advise(
         &mut self,
-        (state, databases): (&State, &[&Report]),
+        (state, databases, turns): (&State, &[&Report], &Turns),
         report: PoolReport,
         now: Timestamp,
     ) -> PoolAdvice {
@@ -71,13 +71,15 @@ impl Pools {
 
         let waits_for_lock = |xid: Xid| {
             state.first_wait(xid).is_some()
+                || turns.first_wait(xid).is_some()
                 || databases.iter().any(|seen| seen.waiter_of(xid).is_some())
         };
         let pairs = databases.iter().flat_map(|seen| seen.pairs());
         let blockers: HashSet<u64> = pairs.map(|(_, blocker)| blocker.xid).collect();
         let is_holder = |xid: &Xid| {
             let queued = state.transaction(*xid).map(|it| state.queued_behind(it));
-            (queued > Some(0) || blockers.contains(&xid.get())) && !waits_for_lock(*xid)
+            let is_awaited = queued > Some(0) || turns.is_awaited(*xid);
+            (is_awaited || blockers.contains(&xid.get())) && !waits_for_lock(*xid)
         };
         // A lock's holder may depend on a waiter in a way that nobody reports: it has a prepared XA
         // branch, or awaits another transaction. While all fit into the pool, none has to wait.

@@ -306,7 +306,7 @@ pub(crate) fn blocked(wire: v1::BranchBlocked) -> Checked<core::Blocked> {
 }
 
 /// Converts a report of what an undo waits for, and truncates its text.
-pub(crate) fn undo_waits(wire: v1::UndoWaits) -> Checked<((Xid, BranchId), String)> {
+pub(crate) fn undo_wait(wire: v1::UndoWait) -> Checked<((Xid, BranchId), String)> {
     let key = (xid(wire.xid)?, branch(wire.branch)?);
     Ok((key, truncate(wire.waits_for, limits::DETAIL_BYTES)))
 }

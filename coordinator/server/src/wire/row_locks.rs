@@ -69,7 +69,7 @@ pub(crate) fn keys(wire: &[Bytes]) -> Checked<Vec<LockKey>> {
     Ok(keys)
 }
 
-fn key(wire: &Bytes) -> Checked<LockKey> {
+pub(crate) fn key(wire: &Bytes) -> Checked<LockKey> {
     if wire.is_empty() {
         return Err(Box::new(refusal::invalid("a row lock is empty")));
     }

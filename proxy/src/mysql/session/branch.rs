@@ -49,6 +49,7 @@ impl Session<'_> {
     pub(super) fn forget_reads(&mut self) {
         if let Some(lender) = &mut self.lender {
             lender.loan.forget_reads();
+            lender.loan.give_back_turns();
         }
     }
 

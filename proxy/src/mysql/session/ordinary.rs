@@ -54,6 +54,7 @@ impl Session<'_> {
         piece: &Piece,
         request: &mut Request,
     ) -> Result<bool, Failure> {
+        self.take_turns(sql, request).await?;
         let is_pending_write = piece.kind == Kind::Write && self.is_open().await?;
         if self.may_lock_undecided(sql, &piece.kind).await? {
             let is_refusal =
@@ -78,6 +79,28 @@ impl Session<'_> {
         let response = self.ordinary(known, request).await?;
         self.has_plain_work |= is_pending_write;
         Ok(response.error.is_none())
+    }
+
+    /// Waits for the statement's turns at the rows that it names.
+    async fn take_turns(&mut self, sql: &str, request: &Request) -> Result<(), Failure> {
+        let parameters = self.parameters(request).unwrap_or_default();
+        let work = self.work(sql, parameters.as_deref()).await?;
+        let waited = lend!(self, loan => async {
+            loan.take_turns(work).await;
+            Ok(())
+        });
+        self.settle(waited, work.is_in_transaction || !work.autocommits)
+            .await
+    }
+
+    /// Follows each command, which may have ended the transaction.
+    pub(super) async fn give_back_turns(&mut self) -> Result<(), Failure> {
+        if let Some(lender) = self.lender.as_mut().filter(|it| it.loan.has_turns())
+            && !self.server.is_in_transaction().await?
+        {
+            lender.loan.give_back_turns();
+        }
+        Ok(())
     }
 
     /// Whether a locking read, or a write with SKIP LOCKED, covers a table with undecided rows. Only the

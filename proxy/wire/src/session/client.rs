@@ -5,9 +5,10 @@ use super::{
     begin::{self, Begin},
     commit::Trigger,
     skip::Rewrite,
+    turns::Turn,
 };
 use crate::{
-    ErrorResponse, Rules, Scope, Search, Statement, codes, guard, limits,
+    ErrorResponse, Event, Rules, Scope, Search, Statement, codes, guard, limits,
     message::{Header, damaged, frontend::*, string},
     names::{Change, Space},
     queue::{Effect, Owner, ends_with_ready},
@@ -16,7 +17,7 @@ use crate::{
 
 /// What to do with a message from the client.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Verdict {
+pub(super) enum Verdict {
     Pass,
     /// The message is ignored, or the proxy answers it.
     Drop,
@@ -48,6 +49,7 @@ impl<R: Rules> Session<R> {
         let verdict = self.decide(header)?;
         match verdict {
             Verdict::Pass | Verdict::Drop => {
+                self.turn = Turn::Unasked;
                 self.client_rest = Rest {
                     bytes: header.size(),
                     is_dropped: verdict == Verdict::Drop,
@@ -224,7 +226,12 @@ impl<R: Rules> Session<R> {
             | Statement::Write
             | Statement::Copy
             | Statement::Search(_)
-            | Statement::Irreversible(_) => self.join(tag, isolation),
+            | Statement::Irreversible(_) => {
+                if let Some(verdict) = self.take_turn(header) {
+                    return Ok(verdict);
+                }
+                self.join(tag, isolation);
+            }
             _ if !runs => {}
             Statement::SetScope(_) | Statement::ShowState if !self.is_up_to_date() => {
                 return Ok(Verdict::Wait);
@@ -256,7 +263,10 @@ impl<R: Rules> Session<R> {
                 return Ok(Verdict::Wait);
             }
             Statement::Begin => self.transaction.is_opening = true,
-            Statement::RollbackTo => self.transaction.must_rejoin = true,
+            Statement::RollbackTo => {
+                self.rules.note(Event::RollbackToSavepoint);
+                self.transaction.must_rejoin = true;
+            }
             // The statement may be RESET ALL, which would lift the requirement on the server.
             Statement::Neutral if self.lacks_xid() => self.transaction.must_rejoin = true,
             Statement::Deallocate(None) => self.prepared.clear(),
@@ -357,7 +367,12 @@ impl<R: Rules> Session<R> {
         };
         Some(match (header.tag, first) {
             (QUERY, _) => (classify(body), None),
-            (PARSE, name) => named(Space::Prepared, name, classify(rest)),
+            (PARSE, name) => {
+                let (statement, text) = (classify(rest), string(rest).0);
+                let text = (text.len() < rest.len()).then_some(text);
+                let change = self.names.prepare(name, &statement, text);
+                (statement, change)
+            }
             (BIND, portal) => {
                 let statement = match self.names.get(Space::Prepared, string(rest).0) {
                     Statement::Search(search) => self.with_values(search, header)?,
@@ -462,7 +477,7 @@ impl<R: Rules> Session<R> {
         self.transaction.must_rejoin = false;
     }
 
-    fn refuse(&mut self, tag: u8, error: &ErrorResponse) -> Verdict {
+    pub(super) fn refuse(&mut self, tag: u8, error: &ErrorResponse) -> Verdict {
         if !self.is_up_to_date() {
             return Verdict::Wait;
         }

@@ -4,7 +4,7 @@ use bytes::Buf as _;
 
 use super::{Rest, Session, Status, Transaction, begin::Begin, commit::Trigger};
 use crate::{
-    Doubt, ErrorResponse, Rules, Statement, codes,
+    Doubt, ErrorResponse, Event, Rules, Statement, codes,
     error::field,
     limits,
     message::{self, HEADER_BYTES, Header, backend::*, frontend},
@@ -158,10 +158,10 @@ impl<R: Rules> Session<R> {
                 }
             }
             (Owner::Ahead { .. }, DATA_ROW) if is_join => {
-                let (mut columns, transaction) = (message::columns(body), &mut self.transaction);
-                transaction.backend = columns.first().and_then(|id| id.parse().ok());
-                if transaction.snapshot.is_none() && columns.len() == 2 {
-                    transaction.snapshot = columns.pop();
+                let columns = message::columns(body);
+                self.transaction.backend = columns.first().and_then(|id| id.parse().ok());
+                if let Ok([_, snapshot]) = <[String; 2]>::try_from(columns) {
+                    self.note_snapshot(snapshot);
                 }
             }
             (Owner::Refusal(error), ERROR_RESPONSE) => {
@@ -355,6 +355,7 @@ impl<R: Rules> Session<R> {
 
     fn end_transaction(&mut self) {
         self.losses.extend(self.transaction.writes.end());
+        self.rules.note(Event::End);
         self.transaction = Transaction::default();
         self.names.end_transaction();
     }

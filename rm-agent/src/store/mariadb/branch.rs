@@ -73,6 +73,8 @@ impl AtConnection {
             return Written::new(locks, None);
         }
         let is_unchanged = branch.changes.is_empty();
+        let row_keys = undone::row_keys(&locks, &branch.changes);
+        branch.turns.note_changes(&branch.changes);
         let record = branch.changes.take_record();
         // A write to a column that the agent does not know looks like no change.
         Box::pin(self.pool.check_definitions(&branch.own.assumed, &record)).await?;
@@ -80,7 +82,7 @@ impl AtConnection {
             return Written::new(locks, None);
         }
         self.pool.planner().check_undo(&record)?;
-        branch.own.row_keys = branch.own.tracks_undos.then(|| undone::row_keys(&locks));
+        branch.own.row_keys = branch.own.tracks_undos.then_some(row_keys);
         let written = Written::new(locks, Some(&record))?;
         if let Some(record) = &written.record {
             let keys = branch.own.row_keys.as_deref().unwrap_or_default();

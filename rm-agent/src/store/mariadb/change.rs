@@ -56,7 +56,7 @@ pub(in crate::store) struct ChangePlan {
     /// Whether the user's statement returns rows.
     returns: bool,
     /// Set if the statement only adds to escrow columns, provided these parameter pairs are equal.
-    adds_only: Option<Vec<(usize, usize)>>,
+    pub(super) adds_only: Option<Vec<(usize, usize)>>,
     /// How many parameters the user's statement has.
     parameters: usize,
     pub(super) misses: Misses,

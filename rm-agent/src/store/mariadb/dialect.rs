@@ -8,7 +8,7 @@ use std::{
 use accede_connect::Login;
 use accede_proto::Xid;
 use futures_util::future::BoxFuture;
-use sqlx::MySql;
+use sqlx::{MySql, mysql::MySqlArguments};
 
 use super::{
     AtConnection, AtPool, Branch, Statement, begin, branch, builder,
@@ -23,13 +23,17 @@ use super::{
 use crate::store::transaction::modes::Modes;
 use crate::{
     at::{
+        access::Syntax,
         mysql::{analysis, quote},
+        named::keys::Parameter,
         savepoint::SavepointCommand,
+        table::Table,
     },
     context::Kind,
     error::Error,
     registrar::RowLocks,
     store::{
+        bound,
         dialect::{Dialect, DirectResult, Failed, Joined, Options, Step, Written},
         pool::builder::{Connections, Settings},
         transaction::outcome::{NotCommitted, Outcome},
@@ -43,6 +47,7 @@ impl Dialect for MySql {
     type Plan = Plan;
     type Settings = ();
 
+    const SYNTAX: Option<Syntax> = Some(Syntax::MySql);
     const SAVEPOINTS_REPLACE: bool = true;
 
     fn read_url(url: &str) -> Result<Login<Options<Self>>, String> {
@@ -167,6 +172,16 @@ impl Dialect for MySql {
 
     fn only_reads(plan: &Plan) -> bool {
         matches!(plan, Plan::Read)
+    }
+
+    /// A loan takes the turns of an ordinary transaction itself, because that outlasts the branch.
+    fn table_for_turns<'p>(connection: &mut AtConnection, plan: &'p Plan) -> Option<&'p Table> {
+        let is_ordinary = connection.xid().is_none() && connection.pooled.session().lent.is_some();
+        plan.table_for_turns().filter(|_| !is_ordinary)
+    }
+
+    fn parameters(arguments: MySqlArguments) -> Vec<Parameter> {
+        bound::of_mysql(arguments)
     }
 
     fn note_statement(connection: &mut AtConnection, statement: &Statement, plan: &Plan) {

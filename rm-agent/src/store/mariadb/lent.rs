@@ -9,6 +9,7 @@ mod outbox;
 mod parameter;
 mod reads;
 mod settings;
+mod turns;
 
 use std::{path::Path, sync::Arc};
 
@@ -38,6 +39,7 @@ use crate::{
             branch::Branch,
             retry::Retry,
             state::State,
+            turns::LocalTurns,
         },
         xa::Ending,
     },
@@ -76,6 +78,8 @@ pub struct Loan {
     pooled: PooledConnection,
     branch: Option<AtConnection>,
     reads: reads::EarlyReads,
+    /// The turns of the client's transaction, if that belongs to no global one.
+    turns: LocalTurns,
     notes: Arc<AnswerNotes>,
     /// The settings under which the agent's statements were prepared.
     settings: settings::Settings,
@@ -121,6 +125,7 @@ impl Loan {
             pooled,
             branch: None,
             reads: reads::EarlyReads::default(),
+            turns: LocalTurns::default(),
             notes: Arc::new(AnswerNotes::new(counts_found_rows)),
             settings: settings::Settings::default(),
         })

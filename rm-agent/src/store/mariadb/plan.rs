@@ -68,6 +68,18 @@ pub(in crate::store) enum Plan {
     WriteReferenced(WritePlan, Cascade),
 }
 
+impl Plan {
+    /// The table in which the statement takes turns at the rows that it names.
+    pub(super) fn table_for_turns(&self) -> Option<&Table> {
+        match self {
+            Self::Read => None,
+            Self::Locking(read) => read.tables.first().map(Arc::as_ref),
+            Self::Write(WritePlan::Change(change)) if change.adds_only.is_some() => None,
+            Self::Write(write) | Self::WriteReferenced(write, _) => Some(write.table()),
+        }
+    }
+}
+
 /// The plan for a write and the capture of its row images.
 #[derive(Debug)]
 pub(in crate::store) enum WritePlan {

@@ -9,7 +9,7 @@ use super::{
     definitions::Definitions,
     ordinary::records::OpenRecords,
     plan::{Plan, Planner},
-    queues::Turns,
+    queues::Moves,
     quotes,
     undone::Undos,
     xa::{NonTransactional, Parked},
@@ -29,7 +29,7 @@ pub(in crate::store) struct MariaDbPoolState {
     parked: Parked,
     undos: Undos,
     open_records: OpenRecords,
-    turns: Turns,
+    moves: Moves,
     definitions: Definitions,
     pub(super) has_checked_privileges: AtomicBool,
 }
@@ -52,7 +52,7 @@ impl MariaDbPoolState {
             definitions,
             has_checked_privileges: AtomicBool::new(false),
             open_records: OpenRecords::default(),
-            turns: Turns::default(),
+            moves: Moves::default(),
         }
     }
 }
@@ -92,8 +92,8 @@ impl AtPool {
         &self.own().open_records
     }
 
-    pub(super) fn turns(&self) -> &Turns {
-        &self.own().turns
+    pub(super) fn moves(&self) -> &Moves {
+        &self.own().moves
     }
 
     pub(super) async fn run_direct(
@@ -105,7 +105,8 @@ impl AtPool {
             matches!(kind, Kind::Plain) || self.always_reads(&statement, kind).await?;
         Ok(if runs_direct {
             if let Some(xid) = kind.xid() {
-                self.before_read(xid, &mut Basis::default(), None).await?;
+                let read = (statement.sql.as_str(), statement.has_arguments());
+                self.before_read(xid, &mut Basis::default(), read).await?;
             }
             Either::Left(self.fetch_direct(statement))
         } else {

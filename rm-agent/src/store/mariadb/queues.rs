@@ -2,7 +2,7 @@
 //!
 //! PostgreSQL's lock timeout starts again with each commit of the row. InnoDB's limits the whole wait.
 //! Only privileged users can see who holds a lock. So a queue counts as moving if another statement
-//! of this pool has had its turn on the same table, or in XA, with the same text.
+//! of this pool has got its locks on the same table, or in XA, with the same text.
 
 use std::{
     collections::HashMap,
@@ -22,23 +22,23 @@ use crate::{clock, limits, registrar::RowCheck, store::dialect::Steps};
 
 /// When a statement that had waited last got its locks, by the hash of its queue's name.
 #[derive(Debug, Default)]
-pub(super) struct Turns(Mutex<HashMap<u64, Instant>>);
+pub(super) struct Moves(Mutex<HashMap<u64, Instant>>);
 
-impl Turns {
+impl Moves {
     fn note_if_waited(&self, queue: &str, began: Instant) {
         if clock::now().saturating_duration_since(began) < limits::BLOCKED_AFTER {
             return;
         }
-        let mut turns = self.0.lock();
-        if turns.len() >= limits::MAX_REMEMBERED_TABLES {
-            turns.clear();
+        let mut moves = self.0.lock();
+        if moves.len() >= limits::MAX_REMEMBERED_TABLES {
+            moves.clear();
         }
-        turns.insert(hash(queue), clock::now());
+        moves.insert(hash(queue), clock::now());
     }
 
     fn has_any_since(&self, queue: &str, since: Instant) -> bool {
-        let turns = self.0.lock();
-        turns.get(&hash(queue)).is_some_and(|turn| *turn > since)
+        let moves = self.0.lock();
+        moves.get(&hash(queue)).is_some_and(|moved| *moved > since)
     }
 }
 
@@ -76,7 +76,7 @@ impl<'c> Waiter<'c> {
                 let error = match steps.try_next().await {
                     Err(error) => error,
                     Ok(mut next) => {
-                        self.pool.turns().note_if_waited(queue, began);
+                        self.pool.moves().note_if_waited(queue, began);
                         while let Some(step) = next {
                             r#yield!(step);
                             next = steps.try_next().await?;
@@ -103,7 +103,7 @@ impl<'c> Waiter<'c> {
         error: Option<&sqlx::Error>,
     ) -> bool {
         let Some(error) = error else {
-            self.pool.turns().note_if_waited(queue, began);
+            self.pool.moves().note_if_waited(queue, began);
             return false;
         };
         let waited = clock::now().saturating_duration_since(began);
@@ -112,7 +112,7 @@ impl<'c> Waiter<'c> {
         error_number(error) == Some(codes::LOCK_WAIT_TIMEOUT)
             && self.branch.xid.is_some()
             && waited >= limit
-            && self.pool.turns().has_any_since(queue, began)
+            && self.pool.moves().has_any_since(queue, began)
             && Box::pin(self.can_wait_again()).await
     }
 

@@ -10,18 +10,24 @@ use std::{collections::HashSet, sync::Arc, time::Instant};
 use accede_proto::Xid;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
-use sqlx::{MySql, MySqlConnection, MySqlPool, Row as _, SqlStr, mysql::MySqlRow};
+use sqlx::{
+    AssertSqlSafe, MySql, MySqlConnection, MySqlPool, Row as _, SqlSafeStr as _, SqlStr,
+    mysql::MySqlRow,
+};
 
 use super::{
     AtPool, Branch,
     codes::{self, error_number},
     plan::{Plan, WritePlan},
+    record,
 };
 use crate::{
     at::{
+        access::Names,
         lock_key::hash,
         mysql::{insert::OnConflict, statement::Write},
         statement::WriteKind,
+        undo::Changes,
     },
     clock,
     error::Error,
@@ -31,7 +37,10 @@ use crate::{
         dialect::Driver as _,
         planning::optional::OptionalPart,
         pool::cache::ConnectionCache,
-        reads::{Basis, NO_UNDO_TRACKING, Snapshot},
+        reads::{
+            Basis, Check, NO_UNDO_TRACKING, Snapshot,
+            sources::{Record, table_hashes},
+        },
         tables::own_tables::answered,
     },
 };
@@ -140,20 +149,51 @@ impl Undos {
         rows.first().ok_or(sqlx::Error::RowNotFound)?.try_get(0)
     }
 
-    /// A transaction whose undo of one of these keys the snapshot does not see.
-    async fn after(&self, snapshot: &Snapshot, keys: Vec<i64>) -> Result<Option<Xid>, sqlx::Error> {
+    /// All records of the transactions that have undone one of the keys since the snapshot.
+    async fn records(&self, (since, keys): &Check) -> Result<Vec<Record>, sqlx::Error> {
         let query = format!(
             "SELECT xid, row_keys FROM undo_log FORCE INDEX (undo_log_undone_by) \
              WHERE undone_by >= {} AND row_keys IS NOT NULL",
-            snapshot.unassigned
+            since.unassigned
         );
-        let keys: HashSet<i64> = keys.into_iter().collect();
+        let (keys, mut xids) = (HashSet::<&i64>::from_iter(keys), Vec::new());
         for row in self.query(&query).await? {
             if hashes(row.try_get(1)?).any(|key| keys.contains(&key)) {
-                return Ok(Xid::from_u64(row.try_get::<i64, _>(0)?.cast_unsigned()));
+                xids.push(row.try_get::<i64, _>(0)?.to_string());
             }
         }
-        Ok(None)
+        if xids.is_empty() {
+            return Ok(Vec::new());
+        }
+        let xids = xids.join(", ");
+        let query = format!("SELECT xid, undone_by, row_keys FROM undo_log WHERE xid IN ({xids})");
+        let record = |row: &MySqlRow| {
+            Ok(Record {
+                xid: row.try_get(0)?,
+                undone_by: row.try_get(1)?,
+                row_keys: (row.try_get::<Option<&[u8]>, _>(2)?).map(|it| hashes(it).collect()),
+            })
+        };
+        self.query(&query).await?.iter().map(record).collect()
+    }
+
+    /// Whether one of the names is that of a view or a stored function.
+    async fn hides_tables(&self, names: Names) -> Result<bool, sqlx::Error> {
+        let names = names
+            .read()
+            .map(|name| format!("_utf8mb4 {}", record::hex(name.to_lowercase().as_bytes())));
+        let is_named = |column: &str| format!("BINARY LOWER(CONVERT({column} USING utf8mb4))");
+        let query = format!(
+            "SELECT 1 FROM (
+               SELECT {} AS name FROM information_schema.TABLES WHERE TABLE_TYPE = 'VIEW'
+                 AND TABLE_SCHEMA NOT IN ('mysql', 'sys', 'information_schema', 'performance_schema')
+               UNION ALL SELECT {} FROM information_schema.ROUTINES WHERE ROUTINE_SCHEMA <> 'sys'
+             ) objects WHERE name IN ({}) LIMIT 1",
+            is_named("TABLE_NAME"),
+            is_named("ROUTINE_NAME"),
+            Vec::from_iter(names.chain(["NULL".to_owned()])).join(", ")
+        );
+        Ok(!self.query(&query).await?.is_empty())
     }
 }
 
@@ -161,7 +201,7 @@ impl Undos {
 pub(super) fn snapshot_after(undos: i64) -> Snapshot {
     Snapshot {
         unassigned: undos + 1,
-        running: Vec::new(),
+        running: Arc::default(),
     }
 }
 
@@ -254,10 +294,13 @@ impl AtPool {
         &self,
         xid: Xid,
         basis: &mut Basis,
-        sql: Option<&SqlStr>,
+        (sql, is_prepared): (&str, bool),
     ) -> Result<(), sqlx::Error> {
-        basis.note_select(true, sql);
-        self.take_snapshot(Some(xid), basis).await
+        basis.note_select(true, Some(&AssertSqlSafe(sql).into_sql_str()));
+        self.take_snapshot(Some(xid), basis).await?;
+        let names = self.access(sql, is_prepared).reads.clone();
+        self.first_reads().note_source(Some(xid), basis, names);
+        Ok(())
     }
 }
 
@@ -268,8 +311,14 @@ impl Branch {
         pool: &AtPool,
         locks: &RowLocks,
     ) -> Result<(), Error> {
-        for (snapshot, keys) in pool.first_reads().checks(self.xid, &mut self.basis, locks) {
-            let undone = pool.undos().after(&snapshot, keys).await;
+        let (reads, undos) = (pool.first_reads(), pool.undos());
+        for check in reads.checks(self.xid, &mut self.basis, locks) {
+            let undone = Box::pin(async {
+                let found = (&check, undos.records(&check).await?);
+                let hides_tables = |names| undos.hides_tables(names);
+                (reads.seen_undo((self.xid, &self.basis), found, hides_tables)).await
+            });
+            let undone = undone.await;
             if let Some(undone) = undone.map_err(Error::database("checking for undone rows"))? {
                 pool.undos().expire_count();
                 return Err(self.basis.stale_read(undone));
@@ -279,11 +328,12 @@ impl Branch {
     }
 }
 
-/// The value for `undo_log.row_keys`.
-pub(super) fn row_keys(locks: &RowLocks) -> Vec<u8> {
+/// The value for `undo_log.row_keys`: hashes of the rows that the undo would restore, and of their tables.
+pub(super) fn row_keys(locks: &RowLocks, changes: &Changes) -> Vec<u8> {
     let escrow = locks.escrow.iter().map(|lock| &lock.key);
     let keys = locks.exclusive.iter().chain(escrow);
-    keys.flat_map(|key| hash(key).to_be_bytes()).collect()
+    let hashes = keys.map(|key| hash(key)).chain(table_hashes(changes));
+    hashes.flat_map(i64::to_be_bytes).collect()
 }
 
 /// Reads a value of `undo_log.row_keys`.

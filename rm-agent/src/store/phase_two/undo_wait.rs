@@ -6,7 +6,7 @@
 
 use std::{collections::BTreeSet, convert::Infallible, fmt::Display, sync::Arc};
 
-use accede_proto::Xid;
+use accede_proto::{Xid, v1};
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio::{
@@ -164,9 +164,13 @@ impl UndoWait {
             state.is_waiting.then(|| state.describe())
         };
         if let Some(waits_for) = waits_for {
-            pool.registrar()
-                .undo_waits(key.xid, key.branch, waits_for)
-                .await;
+            let wait = v1::UndoWait {
+                xid: key.xid.as_u64(),
+                branch: key.branch,
+                resource: pool.resource().to_owned(),
+                waits_for,
+            };
+            pool.registrar().undo_waits(wait).await;
         }
     }
 

@@ -115,6 +115,7 @@ impl Branch {
         if self.xid.is_none() || self.changes.is_empty() {
             return Written::new(locks, None);
         }
+        self.turns.note_changes(&self.changes);
         let tables = self.changes.tables();
         self.own.row_keys = self
             .own
@@ -127,8 +128,9 @@ impl Branch {
     }
 
     /// The SQL that checks that none of the branch's rows was undone meanwhile, inserts the undo
-    /// record and commits, all in one round trip.
-    fn commit_message(&self, joined: &Joined, session: Session) -> String {
+    /// record and commits, all in one round trip. `is_repeated` means that this check has failed
+    /// for a harmless undo.
+    fn commit_message(&self, joined: &Joined, session: Session, is_repeated: bool) -> String {
         let left = self.left(joined.sent, joined.registered.give_up);
         let (restore_sql, xid, number) = (
             self.own.names.restore_sql(),
@@ -143,11 +145,11 @@ impl Branch {
                 in_time(left)
             );
         };
-        let check = self
-            .own
-            .check
-            .as_ref()
-            .map(|check| undone::statement(check) + "; ");
+        let (start, check) = match &self.own.check {
+            Some(_) if is_repeated => ("ROLLBACK TO accede; RELEASE accede; ", None),
+            check => (restore_sql, check.as_ref().map(undone::statement)),
+        };
+        let check = check.map(|check| format!("SAVEPOINT accede; {check}; RELEASE accede; "));
         let prepare = (!session.undo_prepared).then(|| {
             format!(
                 "PREPARE accede_undo_record AS {}; ",
@@ -155,7 +157,7 @@ impl Branch {
             )
         });
         format!(
-            "{restore_sql}{}{}EXECUTE accede_undo_record({record}, '{} ms', '{keys}'); COMMIT",
+            "{start}{}{}EXECUTE accede_undo_record({record}, '{} ms', '{keys}'); COMMIT",
             check.unwrap_or_default(),
             prepare.unwrap_or_default(),
             left.as_millis()
@@ -174,9 +176,19 @@ impl AtConnection {
         // A failed commit message leaves the session's state unknown. Clear the cached state, so
         // that the next transaction queries it again.
         let session = std::mem::take(self.pooled.session());
-        let message = branch.commit_message(&joined, session);
         outcome.sent = true;
-        let commit = commit::send(self.pooled.get(), joined.xid, message);
+        let (pool, connection) = (&self.pool, self.pooled.get());
+        let message = |is_repeated| branch.commit_message(&joined, session, is_repeated);
+        let commit = async {
+            let committed = commit::send(connection, joined.xid, message(false)).await;
+            if let Err(failed) = &committed
+                && let Error::Database { source, .. } = &failed.error
+                && branch.is_cleared(pool, source).await
+            {
+                return commit::send(connection, joined.xid, message(true)).await;
+            }
+            committed
+        };
         let committed = Watch::new(&self.pool, Some(joined.xid), branch.backend)
             .over(commit)
             .await;

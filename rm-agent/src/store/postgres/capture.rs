@@ -20,7 +20,7 @@ use super::{
     plan::{INSTALL_CAPTURE, Plan},
     settings::{NAMES_QUERY, Names, restore_names},
 };
-use crate::{error::Error, store::transaction::watch::Watch};
+use crate::{at::access, error::Error, store::transaction::watch::Watch};
 
 /// Returns a warning if the installed capture still works, but lacks the latest corrections.
 pub(super) async fn outdated(pool: &PgPool) -> Result<Option<&'static str>, sqlx::Error> {
@@ -120,6 +120,8 @@ impl AtConnection {
         }
         self.note_statement(None, &Plan::Captured(Plan::Read.into()));
         self.take_snapshot().await?;
+        let Branch { xid, basis, .. } = self.branch.as_mut().expect("only called for a branch");
+        (self.pool.first_reads()).note_source(*xid, basis, access::Names::everything());
         self.start_capture().await
     }
 

@@ -5,7 +5,7 @@ use std::{collections::HashSet, sync::Arc};
 use accede_connect::Login;
 use accede_proto::Xid;
 use futures_util::future::BoxFuture;
-use sqlx::{Postgres, Row as _};
+use sqlx::{Postgres, Row as _, postgres::PgArguments};
 
 use super::{
     AtConnection, AtPool, Branch, Statement, begin, branch, builder, codes,
@@ -13,11 +13,15 @@ use super::{
 };
 use crate::store::transaction::modes::Modes;
 use crate::{
-    at::{postgres::analysis, savepoint::SavepointCommand},
+    at::{
+        access::Syntax, named::keys::Parameter, postgres::analysis, savepoint::SavepointCommand,
+        table::Table,
+    },
     context::Kind,
     error::{Error, sql_state},
     registrar::RowLocks,
     store::{
+        bound,
         dialect::{Dialect, DirectResult, Failed, Joined, Options, Step, Written},
         pool::builder::{Connections, Settings},
         transaction::outcome::{NotCommitted, Outcome},
@@ -31,6 +35,7 @@ impl Dialect for Postgres {
     type Plan = Plan;
     type Settings = builder::PgBuilderState;
 
+    const SYNTAX: Option<Syntax> = Some(Syntax::Postgres);
     const KEEPS_HISTORIES: bool = true;
 
     fn read_url(url: &str) -> Result<Login<Options<Self>>, String> {
@@ -127,6 +132,21 @@ impl Dialect for Postgres {
 
     fn only_reads(plan: &Plan) -> bool {
         matches!(plan, Plan::Read | Plan::Command)
+    }
+
+    fn table_for_turns<'p>(connection: &mut AtConnection, plan: &'p Plan) -> Option<&'p Table> {
+        match plan {
+            Plan::Locking { tables, .. } => tables.first().map(Arc::as_ref),
+            Plan::Write(write) if !write.adds_only => Some(&write.table),
+            Plan::Captured(plan) | Plan::Counted(plan, _) => {
+                Self::table_for_turns(connection, plan)
+            }
+            _ => None,
+        }
+    }
+
+    fn parameters(arguments: PgArguments) -> Vec<Parameter> {
+        bound::of_postgres(arguments)
     }
 
     fn note_statement(connection: &mut AtConnection, statement: &Statement, plan: &Plan) {

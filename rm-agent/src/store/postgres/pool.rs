@@ -170,7 +170,7 @@ impl AtPool {
     ) -> Result<Either<Steps<'_, Postgres>, Statement>, sqlx::Error> {
         Ok(if self.can_run_direct(&statement, kind).await? {
             if let Some(xid) = kind.xid() {
-                self.note_read(xid).await?;
+                self.note_read(xid, &statement).await?;
             }
             Either::Left(self.fetch_direct(statement))
         } else {

@@ -17,6 +17,8 @@ mod roles;
 mod searches;
 mod shortcut;
 mod skip_locked;
+mod tables;
+mod tracker;
 pub(crate) mod waits;
 
 use std::{collections::BTreeSet, pin::Pin, sync::Arc, time::Duration};
@@ -26,7 +28,10 @@ use accede_proto::Xid;
 use sqlx::FromRow as _;
 use tokio::{sync::OnceCell, time::timeout};
 
-pub use self::duplicate::Duplicate;
+pub use self::{
+    duplicate::Duplicate,
+    tracker::{Sent, Start, Tracker},
+};
 use super::{
     AtPool, Branch, begin::begin_non_branch, capture::report::unknown_format,
     connection::PooledConnection, undone,
@@ -125,6 +130,7 @@ pub struct Proxied {
     mode: Mode,
     facts: OnceCell<Facts>,
     locked: locked::Locked,
+    tables: tables::Tables,
     forecasts: forecast::Forecasts,
     /// The labels of the ordinary writes whose shortcut was refused lately.
     refused: pauses::Pauses,
@@ -149,6 +155,11 @@ pub struct Local<'a> {
     unconfirmed_tables: BTreeSet<i64>,
     /// The queries for the rows that the last statement may have looked for and not found.
     lookups: Vec<searches::Lookup>,
+    /// A later snapshot that still precedes all those results.
+    snapshot_for_doubts: Option<Snapshot>,
+    open: tracker::Open,
+    /// The keys of the changed rows, if `open` needs them.
+    changed_keys: answers::Keys,
 }
 
 impl std::fmt::Debug for Local<'_> {
@@ -212,6 +223,7 @@ impl Proxied {
             mode,
             facts: OnceCell::new(),
             locked: locked::Locked::default(),
+            tables: tables::Tables::default(),
             forecasts: forecast::Forecasts::default(),
             refused: pauses::Pauses::default(),
         }
@@ -329,14 +341,6 @@ impl Proxied {
         self.pool.sessions_stay()
     }
 
-    /// Records that a client has read under `xid`, so that a later write fails if its rows were
-    /// undone after `snapshot`, which the join returned.
-    pub fn note_read(&self, xid: Xid, snapshot: &str) {
-        if let Some(snapshot) = Snapshot::parse(snapshot) {
-            self.pool.first_reads().note(xid, snapshot);
-        }
-    }
-
     /// Wraps a client's open transaction, with the snapshot that its join returned. `canceled`
     /// interrupts a wait for the coordinator with its error.
     pub fn local<'a>(
@@ -369,6 +373,9 @@ impl Proxied {
             unconfirmed: answers::Keys::new(),
             unconfirmed_tables: BTreeSet::new(),
             lookups: Vec::new(),
+            snapshot_for_doubts: None,
+            open: tracker::Open::default(),
+            changed_keys: answers::Keys::new(),
         }
     }
 

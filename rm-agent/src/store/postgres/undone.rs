@@ -7,12 +7,18 @@ use accede_proto::Xid;
 use futures_util::TryStreamExt as _;
 use sqlx::{AssertSqlSafe, Either, Row as _, SqlStr, postgres::PgRow};
 
-use super::{AtConnection, AtPool, Branch, Statement, plan::Plan};
+use super::{AtConnection, AtPool, Branch, Statement, plan::Plan, settings::literal, undecided};
 use crate::{
-    at::lock_key::{self, hash},
+    at::{
+        access::Names,
+        lock_key::{self, hash},
+    },
     error::{Error, sql_state},
     registrar::RowLocks,
-    store::reads::{Basis, Check, Snapshot},
+    store::reads::{
+        Basis, Check, Snapshot,
+        sources::{Record, table_hashes},
+    },
 };
 
 /// The SQL function, from migration 0008, that fails if one of the given keys was undone.
@@ -21,11 +27,13 @@ pub(super) const CHECK: &str = "accede_check_undone";
 /// The SQLSTATE that [`CHECK`] raises.
 const WAS_UNDONE: &str = "AC002";
 
+const CHECKING: &str = "checking for undone rows";
+
 pub(super) const SNAPSHOT: &str =
     "SELECT pg_catalog.pg_current_snapshot()::text AS accede_snapshot";
 
 /// The value for `undo_log.row_keys`: hashes of the rows that the undo would restore, and of their
-/// tables.
+/// tables, both as lock keys and by name.
 pub(super) fn row_keys(branch: &Branch, locks: &RowLocks) -> String {
     let tables = branch.changes.tables();
     let tables = tables.iter().map(|table| hash(&lock_key::of_table(table)));
@@ -33,7 +41,8 @@ pub(super) fn row_keys(branch: &Branch, locks: &RowLocks) -> String {
         .exclusive
         .iter()
         .chain(locks.escrow.iter().map(|lock| &lock.key));
-    array(rows.map(|key| hash(key)).chain(tables))
+    let names = table_hashes(&branch.changes);
+    array(rows.map(|key| hash(key)).chain(tables).chain(names))
 }
 
 /// An array of integers, in text format.
@@ -44,7 +53,7 @@ pub(super) fn array(numbers: impl Iterator<Item = i64>) -> String {
 
 /// The arguments of [`CHECK`], in text format.
 pub(super) fn arguments((since, keys): &Check) -> [String; 3] {
-    let [running, keys] = [&since.running, keys].map(|list| array(list.iter().copied()));
+    let [running, keys] = [&*since.running, keys].map(|list| array(list.iter().copied()));
     [since.unassigned.to_string(), running, keys]
 }
 
@@ -53,30 +62,62 @@ pub(super) fn statement(check: &Check) -> String {
     format!("SELECT {CHECK}('{}')", arguments(check).join("', '"))
 }
 
-/// Checks that none of the keys in `check` was undone. Runs on a phase-two connection, whose new
-/// snapshot sees the latest undos.
-pub(super) async fn check_on_own_connection(pool: &AtPool, check: &Check) -> Result<(), Error> {
-    let checked = sqlx::raw_sql(AssertSqlSafe(statement(check)))
-        .execute(pool.phase_two())
-        .await;
-    checked
-        .map(drop)
-        .map_err(Error::database("checking for undone rows"))
+/// Checks that none of the keys in `basis` was undone since its snapshot. Runs on a phase-two
+/// connection, whose new snapshot sees the latest undos.
+pub(super) async fn check_basis(pool: &AtPool, basis: &Basis) -> Result<(), Error> {
+    let Some(since) = basis.snapshot.clone().filter(|_| !basis.keys.is_empty()) else {
+        return Ok(());
+    };
+    let check = sqlx::raw_sql(AssertSqlSafe(statement(&(since, basis.keys.clone()))));
+    let checked = check.execute(pool.phase_two()).await;
+    checked.map(drop).map_err(Error::database(CHECKING))
 }
 
-/// Checks that none of the keys in `basis` was undone since its snapshot.
-pub(super) async fn check_basis(pool: &AtPool, basis: &Basis) -> Result<(), Error> {
-    match &basis.snapshot {
-        Some(since) if !basis.keys.is_empty() => {
-            check_on_own_connection(pool, &(since.clone(), basis.keys.clone())).await
-        }
-        _ => Ok(()),
-    }
+/// All records of the transactions that have undone one of the keys since the snapshot. The upper bound
+/// leaves out the ids in another server's dump.
+async fn records(pool: &AtPool, check: &Check) -> Result<Vec<Record>, sqlx::Error> {
+    let [unassigned, running, _] = arguments(check);
+    let query = format!(
+        "SET LOCAL enable_seqscan = off; SET LOCAL jit = off;
+         SELECT xid, undone_by, row_keys FROM undo_log WHERE xid = ANY (ARRAY(
+           SELECT xid FROM undo_log WHERE row_keys IS NOT NULL AND ({})
+             AND (undone_by = ANY ('{running}') OR undone_by >= {unassigned}
+               AND undone_by < pg_catalog.pg_snapshot_xmax(pg_catalog.pg_current_snapshot())::text::bigint)))",
+        undecided::has_any(&check.1)
+    );
+    let rows = sqlx::raw_sql(AssertSqlSafe(query)).fetch_all(pool.phase_two());
+    let record = |row: &PgRow| {
+        Ok(Record {
+            xid: row.try_get(0)?,
+            undone_by: row.try_get(1)?,
+            row_keys: row.try_get(2)?,
+        })
+    };
+    rows.await?.iter().map(record).collect()
+}
+
+/// Whether a statement with these names may read a table that it does not name.
+async fn hides_tables(pool: &AtPool, names: Names) -> Result<bool, sqlx::Error> {
+    let array = |names: &mut dyn Iterator<Item = &str>| {
+        let names = Vec::from_iter(names.map(literal));
+        format!("ARRAY[{}]::name[]", names.join(", "))
+    };
+    let query = include_str!("undone/hides_tables.sql").replacen(
+        "$names",
+        &format!(
+            "{}, {}",
+            array(&mut names.read()),
+            array(&mut names.written())
+        ),
+        1,
+    );
+    let row = sqlx::raw_sql(AssertSqlSafe(query)).fetch_one(pool.phase_two());
+    row.await?.try_get(0)
 }
 
 impl Branch {
-    /// Checks that none of the branch's rows was undone since it was read. With an undo record, the
-    /// usual check is deferred to the commit message, which saves a round trip.
+    /// Checks that none of the branch's rows was undone after it may have seen a change. With an undo
+    /// record, the commit message first looks for any undo, which usually saves a round trip.
     pub(super) async fn check_undone(
         &mut self,
         pool: &AtPool,
@@ -87,24 +128,53 @@ impl Branch {
             return Ok(());
         }
         let mut checks = pool.first_reads().checks(self.xid, &mut self.basis, locks);
-        if has_record && !self.own.keeps_snapshot {
+        if has_record && !self.own.keeps_snapshot && !self.basis.spans_wait {
             self.own.check = checks.pop();
         }
         for check in &checks {
-            let checked = check_on_own_connection(pool, check).await;
-            checked.map_err(|error| explain(error, &self.basis))?;
+            Box::pin(self.check_unseen(pool, check)).await?;
         }
         Ok(())
     }
+
+    /// Fails if the branch may have seen a change of a transaction that has undone one of these keys.
+    pub(super) async fn check_unseen(&self, pool: &AtPool, check: &Check) -> Result<(), Error> {
+        let records = records(pool, check)
+            .await
+            .map_err(Error::database(CHECKING))?;
+        let (reader, hides_tables) = ((self.xid, &self.basis), |names| hides_tables(pool, names));
+        let seen = (pool.first_reads()).seen_undo(reader, (check, records), hides_tables);
+        match seen.await.map_err(Error::database(CHECKING))? {
+            Some(undone) => Err(self.basis.stale_read(undone)),
+            None => Ok(()),
+        }
+    }
+
+    /// Whether a commit message has failed only for an undo of which the branch has seen nothing. It
+    /// may then be sent again without that check.
+    pub(super) async fn is_cleared(&self, pool: &AtPool, error: &sqlx::Error) -> bool {
+        match self
+            .own
+            .check
+            .as_ref()
+            .filter(|_| undone_in(error).is_some())
+        {
+            Some(check) => Box::pin(self.check_unseen(pool, check)).await.is_ok(),
+            None => false,
+        }
+    }
+}
+
+/// The transaction whose undo has made [`CHECK`] fail.
+pub(super) fn undone_in(error: &sqlx::Error) -> Option<Xid> {
+    let holder = error.as_database_error()?.table()?.parse().ok();
+    holder.filter(|_| sql_state(error).as_deref() == Some(WAS_UNDONE))
 }
 
 /// Translates a failure of [`CHECK`] into [`Error::StaleRead`], and leaves other errors unchanged.
 pub(super) fn explain(error: Error, basis: &Basis) -> Error {
     let undone = match &error {
-        Error::Database { source, .. } if sql_state(source).as_deref() == Some(WAS_UNDONE) => {
-            let holder = source.as_database_error().and_then(|error| error.table());
-            holder.and_then(|holder| holder.parse().ok())
-        }
+        Error::Database { source, .. } => undone_in(source),
         _ => None,
     };
     undone.map_or(error, |undone| basis.stale_read(undone))
@@ -146,7 +216,11 @@ fn note(basis: &mut Basis, plan: &Plan, query: Option<&SqlStr>) {
 impl AtPool {
     /// Records a database snapshot before `xid` reads outside any local transaction, so that a
     /// later write can detect rows that were undone since.
-    pub(super) async fn note_read(&self, xid: Xid) -> Result<(), sqlx::Error> {
+    pub(super) async fn note_read(
+        &self,
+        xid: Xid,
+        statement: &Statement,
+    ) -> Result<(), sqlx::Error> {
         let snapshot = match self.first_reads().current(xid) {
             Some(current) => Some(current),
             None => {
@@ -157,7 +231,11 @@ impl AtPool {
             }
         };
         if let Some(snapshot) = snapshot {
+            let access = self.access(statement.sql.as_str(), statement.has_arguments());
+            let mut basis = Basis::default();
+            basis.snapshot = Some(snapshot.clone());
             self.first_reads().note(xid, snapshot);
+            (self.first_reads()).note_source(Some(xid), &mut basis, access.reads.clone());
         }
         Ok(())
     }
@@ -190,6 +268,12 @@ impl AtConnection {
         if self.own_branch().basis.needs_snapshot() {
             let row = self.fetch_row(SNAPSHOT.to_owned()).await?;
             self.keep_snapshot(&[row]);
+        }
+        // Above READ COMMITTED, the database returns the same snapshot again.
+        let basis = &mut self.own_branch().basis;
+        if basis.is_reading && std::mem::take(&mut basis.is_outdated) {
+            let row = self.fetch_row(SNAPSHOT.to_owned()).await?;
+            self.own_branch().basis.renewed = snapshot_in(&row);
         }
         if let Some(Branch { basis, xid, .. }) = &mut self.branch {
             self.pool.first_reads().note_returned(*xid, basis);

@@ -359,7 +359,8 @@ impl Registrar for TestRegistrar {
         self.waiting.notify_one();
     }
 
-    fn undo_waits(&self, _: Xid, _: u32, waits_for: String) -> BoxFuture<'_, ()> {
+    fn undo_waits(&self, wait: accede_proto::v1::UndoWait) -> BoxFuture<'_, ()> {
+        let waits_for = wait.waits_for;
         self.undo_wait.send_replace(waits_for);
         Box::pin(async {})
     }

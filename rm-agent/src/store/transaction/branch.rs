@@ -9,7 +9,7 @@ use accede_link::context::TransactionContext;
 use accede_proto::{Xid, checks::LOST_WRITES, v1::Mode};
 use bytes::Bytes;
 
-use super::outcome::Outcome;
+use super::{outcome::Outcome, turns::LocalTurns};
 use crate::{
     at::undo::Changes,
     clock,
@@ -30,7 +30,7 @@ pub(in crate::store) struct Branch<DB: Dialect> {
     /// `None` for a local transaction outside a global one, which only checks row locks.
     pub(in crate::store) xid: Option<Xid>,
     pub(in crate::store) ending: Ending,
-    kind: Kind,
+    pub(super) kind: Kind,
     started: Instant,
     /// The pool's lock timeout.
     lock_wait: Duration,
@@ -40,6 +40,7 @@ pub(in crate::store) struct Branch<DB: Dialect> {
     pub(in crate::store) backend: Option<i64>,
     pub(in crate::store) changes: Changes,
     pub(in crate::store) basis: Basis,
+    pub(in crate::store) turns: LocalTurns,
     /// The branch has written outbox messages. Its undo record determines whether they are sent.
     pub(in crate::store) publishes: bool,
     /// The branch has changed a value that a foreign key with an ON UPDATE action references.
@@ -73,6 +74,7 @@ impl<DB: Dialect> Branch<DB> {
             backend: None,
             changes,
             basis: pool.first_reads().new_basis(kind.xid()),
+            turns: LocalTurns::default(),
             publishes: false,
             changed_referenced: false,
             own: DB::Branch::default(),

@@ -11,7 +11,7 @@ use crate::{
     registrar::RowLocks,
     store::{
         dialect::{Dialect, Written},
-        transaction::{branch::Branch, lock_check::LockCheck, state::CANCELLED},
+        transaction::{branch::Branch, lock_check::LockCheck, state::CANCELLED, turns::LocalTurns},
         xa::Ending,
     },
 };
@@ -19,7 +19,11 @@ use crate::{
 impl<DB: Dialect> AtConnection<DB> {
     pub(super) async fn roll_back(&mut self) -> Result<(), sqlx::Error> {
         self.pooled.note_interruption(&self.state);
-        self.pooled.roll_back().await
+        let rolled_back = self.pooled.roll_back().await;
+        if let Some(branch) = &mut self.branch {
+            branch.turns = LocalTurns::default();
+        }
+        rolled_back
     }
 
     /// The future is boxed, so that the compiler need not look into it to prove a caller's `Send`.
@@ -84,8 +88,10 @@ impl<DB: Dialect> AtConnection<DB> {
         let Written { locks, record } = written.with_messages(branch.publishes);
         match (branch.xid, record) {
             (Some(xid), Some(record)) => {
-                let committed = self.commit_branch(xid, branch, locks, record).await;
-                Ok(committed.inspect(|()| self.writes.note_registered())?)
+                self.commit_branch(xid, branch, locks, record).await?;
+                branch.turns.keep();
+                self.writes.note_registered();
+                Ok(())
             }
             // An undo record is written only for a net change. Without one, the row locks of the
             // rows that the transaction relied on must still be checked with the coordinator.

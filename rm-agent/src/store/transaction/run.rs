@@ -44,6 +44,7 @@ impl<DB: Dialect> AtConnection<DB> {
             let begun = self.writes.begin_work();
             begun.inspect_err(|_| self.state = was.clone())?;
         }
+        let names = self.take_turns(&statement, &plan).await;
         DB::note_statement(self, &statement, &plan);
         if was == State::Idle {
             self.begin_branch().await?;
@@ -51,6 +52,9 @@ impl<DB: Dialect> AtConnection<DB> {
         if self.own_branch().basis.reads {
             let taken = DB::take_snapshot(self).await;
             taken.map_err(|error| self.fail_with(error))?;
+        }
+        if let Some((names, branch)) = names.zip(self.branch.as_mut()) {
+            (self.pool.first_reads()).note_source(branch.xid, &mut branch.basis, names);
         }
         if DB::only_reads(&plan) {
             return Ok(self.read(statement));

@@ -160,7 +160,6 @@ fn branch(request: v1::BranchRequest) -> Option<v1::BranchEvent> {
         | Body::Doomed(_)
         | Body::UndoMissing(_)
         | Body::Blocked(_)
-        | Body::UndoWaits(_)
         | Body::PromisesSeen(_)
         | Body::AskName(_)
         | Body::Finished(_) => branch_event::Body::Accepted(v1::Empty {}),

@@ -245,6 +245,28 @@ impl Processes {
         .await
     }
 
+    /// Waits until `tx why` says that a transaction waits for its turn, in a queue of this length.
+    pub(crate) async fn until_queued(&self, xid: Xid, length: usize) -> Result<()> {
+        until(async || {
+            let why = self.accede(&["tx", "why", &xid.to_string()]).await?;
+            ensure!(why.contains(&format!("in a queue of {length}")), "{why}");
+            Ok(())
+        })
+        .await
+    }
+
+    /// Restarts the coordinator without its queues, so that writers meet the checks behind them.
+    pub(crate) async fn turn_queues_off(&mut self) -> Result<()> {
+        let running = self.coordinator.take().context("it is running")?;
+        running.kill()?;
+        let port = self.coordinator_url.rsplit(':').next().context("no port")?;
+        let data = self.home.path().join("data");
+        let flags = ["--wait-first=false"];
+        let daemon = Daemon::spawn_as(binary(), &data, port.parse()?, &flags)?;
+        self.coordinator = Some(daemon.serving(SOON).await?);
+        Ok(())
+    }
+
     /// Waits until a request waits for a row lock at the coordinator.
     pub(crate) async fn until_lock_wait(&self) -> Result<()> {
         let operator = OperatorClient::connect(self.coordinator_url.clone()).await?;

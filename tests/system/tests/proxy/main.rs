@@ -39,5 +39,6 @@ mod standby;
 mod state;
 mod tls;
 mod tripwire;
+mod turns;
 mod uncaptured;
 mod xa;

@@ -1,163 +1,50 @@
 //! Rushes generated applications that are correct on a direct connection, with every setting of
-//! Accede and of the database's locks at its default.
+//! Accede and of the database's locks at its default. No service retries anything.
 
-use std::time::Duration;
+mod application;
+mod erratic;
+mod service;
 
-use accede_proto::Xid;
+use std::ops::Range;
+
 use accede_rm_agent::{AtPool, RmAgent, is_retryable, mariadb::AtPool as MariaDbPool, schema};
 use accede_test_servers::{mariadb, node::query, postgres, until};
 use accede_tests::setting;
-use accede_tm_client::{Options, TransactionClient};
+use accede_tm_client::{TransactionClient, global_transaction};
 use anyhow::{Context as _, Result, ensure};
-use rand::{RngExt as _, SeedableRng as _, rngs::StdRng, seq::SliceRandom as _};
-use sqlx::{AssertSqlSafe, Connection as _, MySqlConnection, PgConnection, raw_sql};
+use rand::{SeedableRng as _, rngs::StdRng};
 use tokio::task::JoinSet;
 
+use self::{
+    application::{Application, IDS, Order, Reading, Row, TABLES},
+    service::Service,
+};
 use crate::fixture::{Processes, Proxy};
 
-const TABLES: [&str; 3] = ["account", "ledger", "stock"];
-const ORDERS: usize = 30;
-const READ: &str = "SELECT sum(n) FROM stock";
+const CLIENTS: usize = 100;
+/// Orders that conflict run several times, so fewer of them take as long.
+const CONFLICTING_CLIENTS: usize = 20;
 
-/// A table, and the id of one of its rows.
-type Row = (&'static str, u32);
+#[derive(Debug, thiserror::Error)]
+#[error("the card was declined")]
+struct Declined;
 
-/// The rows and the habits of an application.
-#[derive(Debug)]
-struct Application {
-    /// The order in which all transactions lock these rows.
-    rows: Vec<Row>,
-    /// A local transaction locks its rows first, and then writes them in the opposite order.
-    locks_first: bool,
-    /// It reads between its writes, and after each local transaction.
-    reads: bool,
-    /// An order commits locally after this many rows.
-    rows_per_commit: usize,
+#[global_transaction(client = client)]
+async fn place(client: &TransactionClient, service: &Service, order: &Order) -> Result<()> {
+    service.serve(order).await?;
+    ensure!(!order.is_declined, Declined);
+    Ok(())
 }
 
-impl Application {
-    fn generate(seed: u64, random: &mut StdRng) -> Self {
-        let mut tables = TABLES;
-        tables.shuffle(random);
-        let mut rows = Vec::new();
-        for table in tables.into_iter().take(3 - seed as usize % 3) {
-            let mut ids = [1, 2];
-            ids.shuffle(random);
-            let ids = ids.into_iter().take(random.random_range(1..=2));
-            rows.extend(ids.map(|id| (table, id)));
-        }
-        Self {
-            rows,
-            locks_first: seed % 4 == 1,
-            reads: seed.is_multiple_of(2),
-            rows_per_commit: random.random_range(2..=4),
-        }
-    }
-
-    /// Most orders want most of the rows.
-    fn choose_rows(&self, random: &mut StdRng) -> Vec<Row> {
-        let rows = self.rows.iter().copied();
-        rows.filter(|_| random.random_bool(0.85)).collect()
-    }
-
-    /// The statements of one local transaction.
-    fn statements(&self, rows: &[Row]) -> Vec<String> {
-        let (mut statements, mut rows) = (Vec::new(), rows.to_vec());
-        if self.locks_first {
-            let lock =
-                |(table, id): &Row| format!("SELECT n FROM {table} WHERE id = {id} FOR UPDATE");
-            statements.extend(rows.iter().map(lock));
-            rows.reverse();
-        }
-        for (table, id) in rows {
-            statements.push(format!("UPDATE {table} SET n = n + 1 WHERE id = {id}"));
-            statements.extend(self.reads.then(|| READ.to_owned()));
-        }
-        statements
-    }
+#[global_transaction(client = client, retries = 10)]
+async fn place_again(client: &TransactionClient, service: &Service, order: &Order) -> Result<()> {
+    place(client, service, order).await
 }
 
-/// How a service reaches its database.
-#[derive(Clone)]
-enum Service {
-    Postgres(AtPool),
-    MariaDb(MariaDbPool),
-    PostgresProxy(String),
-    MariaDbProxy(String),
-}
-
-/// Runs local transactions with the library's retry.
-macro_rules! in_library {
-    ($pool:expr, $transactions:expr, $reads:expr) => {
-        for statements in $transactions {
-            let committed = $pool.run_with(statements, |tx, statements| {
-                Box::pin(async move {
-                    for sql in statements {
-                        raw_sql(AssertSqlSafe(sql.clone()))
-                            .execute(&mut *tx)
-                            .await?;
-                    }
-                    Ok::<_, sqlx::Error>(())
-                })
-            });
-            committed.await?;
-            if $reads {
-                raw_sql(READ).execute($pool).await?;
-            }
-        }
-    };
-}
-
-/// Runs local transactions on a connection of their own, and retries them as the packages do.
-macro_rules! through_proxy {
-    ($connection:expr, $xid:expr, $transactions:expr, $reads:expr) => {{
-        let mut connection = $connection.await?;
-        let join = format!("SET accede.xid = '{}'", $xid);
-        raw_sql(AssertSqlSafe(join))
-            .execute(&mut connection)
-            .await?;
-        for statements in $transactions {
-            let statements = [
-                &["BEGIN".to_owned()],
-                &statements[..],
-                &["COMMIT".to_owned()],
-            ]
-            .concat();
-            let (mut next, mut pause) = (0, Duration::from_millis(10));
-            while let Some(sql) = statements.get(next) {
-                match raw_sql(AssertSqlSafe(sql.clone()))
-                    .execute(&mut connection)
-                    .await
-                {
-                    Err(error) if is_retryable(&error) => {
-                        raw_sql("ROLLBACK").execute(&mut connection).await?;
-                        tokio::time::sleep(pause).await;
-                        (next, pause) = (0, Duration::from_millis(500).min(pause * 2));
-                    }
-                    done => next += done.map(|_| 1).context(sql.clone())?,
-                }
-            }
-            if $reads {
-                raw_sql(READ).execute(&mut connection).await?;
-            }
-        }
-    }};
-}
-
-impl Service {
-    async fn order(&self, xid: Xid, transactions: &[Vec<String>], reads: bool) -> Result<()> {
-        match self {
-            Self::Postgres(pool) => in_library!(pool, transactions, reads),
-            Self::MariaDb(pool) => in_library!(pool, transactions, reads),
-            Self::PostgresProxy(url) => {
-                through_proxy!(PgConnection::connect(url), xid, transactions, reads)
-            }
-            Self::MariaDbProxy(url) => {
-                through_proxy!(MySqlConnection::connect(url), xid, transactions, reads)
-            }
-        }
-        Ok(())
-    }
+#[derive(Clone, Copy)]
+enum Way {
+    Library,
+    Proxy,
 }
 
 /// A coordinator, and a database on a server of its own, whose deadlocks are counted.
@@ -165,6 +52,11 @@ struct Shop {
     processes: Processes,
     url: String,
     server: accede_test_servers::Server,
+    agents: Vec<RmAgent>,
+    proxies: Vec<Proxy>,
+    replicas: Vec<Service>,
+    /// The orders that have committed.
+    placed: Vec<Order>,
 }
 
 impl Shop {
@@ -172,25 +64,34 @@ impl Shop {
         let first = format!("{}/{first_database}", server.base_url);
         until(async || query(&first, "CREATE DATABASE shop").await).await?;
         let url = format!("{}/shop", server.base_url);
+        let mut tables = "CREATE TABLE orders (id int PRIMARY KEY);
+             CREATE TABLE catalog (id int PRIMARY KEY, price int);
+             INSERT INTO catalog VALUES (1, 5)"
+            .to_owned();
         for table in TABLES {
-            let create = format!("CREATE TABLE {table} (id int PRIMARY KEY, n bigint NOT NULL)");
-            query(
-                &url,
-                &format!("{create}; INSERT INTO {table} VALUES (1, 0), (2, 0)"),
-            )
-            .await?;
+            tables += &format!(
+                "; CREATE TABLE {table} (id int PRIMARY KEY, code int UNIQUE, n bigint NOT NULL);
+                 INSERT INTO {table} VALUES (1, 101, 0), (2, 102, 0);
+                 CREATE TABLE {table}_line (id serial PRIMARY KEY, parent int NOT NULL,
+                     FOREIGN KEY (parent) REFERENCES {table} (id))"
+            );
         }
-        query(&url, "CREATE TABLE orders (id int PRIMARY KEY)").await?;
+        query(&url, &tables).await?;
         schema::create(&url).await?;
         Ok(Self {
             processes: Processes::start().await?,
             url,
             server,
+            agents: Vec::new(),
+            proxies: Vec::new(),
+            replicas: Vec::new(),
+            placed: Vec::new(),
         })
     }
 
     async fn on_postgres() -> Result<Self> {
-        Self::start(postgres::start_with("-c fsync=off", &[]), "postgres").await
+        let server = postgres::start_with("-c fsync=off -c max_connections=200", &[]);
+        Self::start(server, "postgres").await
     }
 
     async fn on_mariadb() -> Result<Self> {
@@ -199,16 +100,40 @@ impl Shop {
         Self::start(server, "mysql").await
     }
 
-    fn agent(&self) -> accede_rm_agent::RmAgentBuilder {
-        RmAgent::builder("shop").coordinator(self.processes.coordinator_url.clone())
+    fn is_postgres(&self) -> bool {
+        self.url.starts_with("postgres")
     }
 
-    /// Starts a proxy, and returns it with its URL.
-    async fn proxy(&self) -> Result<(Proxy, String)> {
-        let proxy = self.processes.proxy_to(&self.url, &[]).await?;
-        let (host, _) = self.server.base_url.rsplit_once(':').context("no port")?;
-        let url = format!("{host}:{}/shop", proxy.port);
-        Ok((proxy, url))
+    async fn add_replica(&mut self, way: Way, coordinator_url: String) -> Result<()> {
+        let agent = RmAgent::builder("shop").coordinator(coordinator_url);
+        let service = match way {
+            Way::Library if self.is_postgres() => {
+                let agent = agent.pool("shop", AtPool::builder(&self.url));
+                let agent = agent.start().await?;
+                let pool = agent.pool("shop")?;
+                self.agents.push(agent);
+                Service::Postgres(pool)
+            }
+            Way::Library => {
+                let agent = agent.mariadb_pool("shop", MariaDbPool::builder(&self.url));
+                let agent = agent.start().await?;
+                let pool = agent.mariadb_pool("shop")?;
+                self.agents.push(agent);
+                Service::MariaDb(pool)
+            }
+            Way::Proxy => {
+                let proxy = self.processes.proxy_to(&self.url, &[]).await?;
+                let (host, _) = self.server.base_url.rsplit_once(':').context("no port")?;
+                let url = format!("{host}:{}/shop", proxy.port);
+                self.proxies.push(proxy);
+                match self.is_postgres() {
+                    true => Service::PostgresProxy(url),
+                    false => Service::MariaDbProxy(url),
+                }
+            }
+        };
+        self.replicas.push(service);
+        Ok(())
     }
 
     async fn expect(&self, number: &str, expected: usize) -> Result<()> {
@@ -220,57 +145,100 @@ impl Shop {
         Ok(())
     }
 
-    async fn rush(&self, service: Service) -> Result<()> {
-        let transactions =
-            TransactionClient::connect(self.processes.coordinator_url.clone()).await?;
-        let (mut sold, mut good_orders) = (Vec::new(), 0);
-        for seed in 0..setting("ACCEDE_TEST_APPLICATIONS", 4) {
-            let mut random = StdRng::seed_from_u64(seed);
-            let application = Application::generate(seed, &mut random);
-            let mut orders = JoinSet::new();
-            for number in 0..ORDERS {
-                let rows = application.choose_rows(&mut random);
-                let parts = rows.chunks(application.rows_per_commit);
-                let mut work = Vec::from_iter(parts.map(|rows| application.statements(rows)));
-                let id = seed as usize * ORDERS + number;
-                work.push(vec![format!("INSERT INTO orders VALUES ({id})")]);
-                let is_declined = number % 10 == 1;
-                if !is_declined {
-                    sold.extend(rows);
-                    good_orders += 1;
+    /// Places all orders of an application at once, and returns the conflicts that made some fail.
+    async fn rush(
+        &mut self,
+        seed: u64,
+        clients: usize,
+    ) -> Result<(Application, Vec<anyhow::Error>)> {
+        let client = TransactionClient::connect(self.processes.coordinator_url.clone()).await?;
+        let mut random = StdRng::seed_from_u64(seed);
+        let application = Application::generate(seed, self.is_postgres(), &mut random);
+        let has_retries = application.reading == Reading::WithoutLock;
+        let clients = if has_retries {
+            CONFLICTING_CLIENTS
+        } else {
+            clients
+        };
+        let mut orders = JoinSet::new();
+        for (number, service) in (0..clients).zip(self.replicas.iter().cycle()) {
+            let order = application.order(seed as usize * CLIENTS + number, &mut random);
+            let (client, service) = (client.clone(), service.clone());
+            orders.spawn(async move {
+                match has_retries {
+                    true => place_again(&client, &service, &order).await?,
+                    false => place(&client, &service, &order).await?,
                 }
-                let order = transactions.begin(Options::new("order")).await?;
-                let (service, reads) = (service.clone(), application.reads);
-                orders.spawn(async move {
-                    let xid = order.xid();
-                    order.scope(service.order(xid, &work, reads)).await?;
-                    if is_declined {
-                        order.roll_back("the card was declined").await?;
-                    } else {
-                        order.commit().await?;
-                    }
-                    anyhow::Ok(xid)
-                });
-            }
-            for xid in orders.join_all().await {
-                let xid = xid.with_context(|| format!("seed {seed}: {application:?}"))?;
-                self.processes.ended(xid).await?;
+                anyhow::Ok(order)
+            });
+        }
+        let mut conflicts = Vec::new();
+        for placed in orders.join_all().await {
+            match placed {
+                Ok(order) => self.placed.push(order),
+                Err(error) if error.is::<Declined>() => {}
+                Err(error) if error.downcast_ref().is_some_and(is_retryable) => {
+                    conflicts.push(error);
+                }
+                Err(error) => return Err(error.context(format!("seed {seed}: {application:?}"))),
             }
         }
-        for row @ (table, id) in TABLES
+        until(async || self.expect_placed_orders().await).await?;
+        Ok((application, conflicts))
+    }
+
+    async fn expect_placed_orders(&self) -> Result<()> {
+        self.expect("SELECT count(*) FROM orders", self.placed.len())
+            .await?;
+        let rows = TABLES
             .into_iter()
-            .flat_map(|table| [(table, 1), (table, 2)])
-        {
-            let count = sold.iter().filter(|sold| **sold == row).count();
-            self.expect(&format!("SELECT n FROM {table} WHERE id = {id}"), count)
-                .await?;
+            .flat_map(|table| IDS.map(|id| (table, id)));
+        for row @ (table, id) in rows {
+            let sold = self.placed.iter().flat_map(|order| &order.rows);
+            let count = sold.filter(|sold: &&Row| **sold == row).count();
+            let counter = format!("SELECT n FROM {table} WHERE id = {id}");
+            self.expect(&counter, count).await?;
+            let lines = format!("SELECT count(*) FROM {table}_line WHERE parent = {id}");
+            self.expect(&lines, count).await?;
         }
-        self.expect("SELECT count(*) FROM orders", good_orders)
-            .await
+        Ok(())
+    }
+
+    /// Adds a replica, which starts cold. Only the first collisions between replicas may fail.
+    async fn rush_without_errors(&mut self, way: Way, seeds: Range<u64>) -> Result<()> {
+        self.add_replica(way, self.processes.coordinator_url.clone())
+            .await?;
+        for seed in seeds {
+            let (application, conflicts) = self.rush(seed, CLIENTS).await?;
+            let allowed = application.rows.len() * (self.replicas.len() - 1);
+            ensure!(
+                conflicts.len() <= allowed,
+                "seed {seed}: {} orders of {application:?} failed, the first with {:#}",
+                conflicts.len(),
+                conflicts[0]
+            );
+        }
+        Ok(())
+    }
+
+    async fn run(mut self, way: Way) -> Result<()> {
+        let applications = setting("ACCEDE_TEST_APPLICATIONS", 3);
+        self.rush_without_errors(way, 0..applications).await?;
+        self.rush_without_errors(way, applications..applications * 2)
+            .await?;
+        self.stop().await
+    }
+
+    async fn stop(mut self) -> Result<()> {
+        for agent in self.agents.drain(..) {
+            agent.shutdown().await;
+        }
+        self.proxies.clear();
+        self.expect_no_deadlock().await
     }
 
     async fn expect_no_deadlock(self) -> Result<()> {
-        let deadlocks = if self.url.starts_with("postgres") {
+        let deadlocks = if self.is_postgres() {
             // A session reports its statistics at the latest when it ends.
             let end_others = "SELECT count(pg_terminate_backend(pid)) FROM pg_stat_activity \
                               WHERE datname = 'shop' AND pid <> pg_backend_pid()";
@@ -286,41 +254,35 @@ impl Shop {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn library_on_postgres() -> Result<()> {
-    let shop = Shop::on_postgres().await?;
-    let agent = shop.agent().pool("shop", AtPool::builder(&shop.url));
-    let agent = agent.start().await?;
-    shop.rush(Service::Postgres(agent.pool("shop")?)).await?;
-    agent.shutdown().await;
-    shop.expect_no_deadlock().await
+    Shop::on_postgres().await?.run(Way::Library).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn library_on_mariadb() -> Result<()> {
-    let shop = Shop::on_mariadb().await?;
-    let agent = shop
-        .agent()
-        .mariadb_pool("shop", MariaDbPool::builder(&shop.url));
-    let agent = agent.start().await?;
-    shop.rush(Service::MariaDb(agent.mariadb_pool("shop")?))
-        .await?;
-    agent.shutdown().await;
-    shop.expect_no_deadlock().await
+    Shop::on_mariadb().await?.run(Way::Library).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn proxy_on_postgres() -> Result<()> {
     let shop = Shop::on_postgres().await?;
     schema::capture(&shop.url, &[]).await?;
-    let (proxy, url) = shop.proxy().await?;
-    shop.rush(Service::PostgresProxy(url)).await?;
-    drop(proxy);
-    shop.expect_no_deadlock().await
+    shop.run(Way::Proxy).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn proxy_on_mariadb() -> Result<()> {
-    let shop = Shop::on_mariadb().await?;
-    let (_proxy, url) = shop.proxy().await?;
-    shop.rush(Service::MariaDbProxy(url)).await?;
-    shop.expect_no_deadlock().await
+    Shop::on_mariadb().await?.run(Way::Proxy).await
+}
+
+/// Orders may then fail, but the sums stay exact.
+#[tokio::test(flavor = "multi_thread")]
+async fn turns_that_are_granted_or_dropped_at_random_never_make_data_wrong() -> Result<()> {
+    let mut shop = Shop::on_postgres().await?;
+    let url = erratic::start(&shop.processes.coordinator_url).await?;
+    shop.add_replica(Way::Library, url).await?;
+    for seed in 0..3 {
+        shop.rush(seed, CONFLICTING_CLIENTS).await?;
+    }
+    ensure!(!shop.placed.is_empty(), "no order has committed");
+    shop.stop().await
 }

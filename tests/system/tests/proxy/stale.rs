@@ -221,3 +221,45 @@ async fn stale_read_is_detected_under_a_repeatable_read_snapshot_older_than_the_
     }
     Ok(())
 }
+
+#[tokio::test]
+async fn write_is_refused_only_if_an_earlier_read_could_have_seen_the_undone_transaction()
+-> Result<()> {
+    let f = Fixture::new().await?;
+    let objects = "CREATE VIEW counts AS SELECT count FROM stock;
+        CREATE FUNCTION fewest() RETURNS int STABLE LANGUAGE sql AS 'SELECT min(count) FROM stock'";
+    f.client().await?.ok(&[objects]).await?;
+    let routes = Routes::new(&f).await?;
+    let reads = [
+        ("SELECT id::int FROM customer", false),
+        ("SELECT 1", false),
+        ("UPDATE stock SET count = 5 WHERE product = 3", false),
+        ("SELECT count FROM stock WHERE product = 2", true),
+        // The undone transaction has copied the value into this table.
+        ("SELECT id FROM event", true),
+        ("SELECT count FROM counts", true),
+        ("SELECT fewest()", true),
+    ];
+    for route in &routes.both {
+        for (read, is_refused) in reads {
+            let (first, second) = (f.begin().await?, f.begin().await?);
+            route.run(first, SET_600).await?;
+            route
+                .run(first, "INSERT INTO event VALUES (600, 1)")
+                .await?;
+            route.run(second, read).await?;
+            f.roll_back(first).await?;
+            let written = route.run(second, SET_599).await;
+            assert_eq!(
+                written.is_err(),
+                is_refused,
+                "{route:?} {read}: {written:?}"
+            );
+            if is_refused {
+                assert_stale(written, route);
+            }
+            f.roll_back(second).await?;
+        }
+    }
+    Ok(())
+}

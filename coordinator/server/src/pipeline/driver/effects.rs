@@ -25,6 +25,7 @@ impl Driver {
             Effect::Decided { xid, decision } => self.decided(xid, decision),
             Effect::Ended { xid, decision } => {
                 tracing::debug!(%xid, ?decision, "transaction ended");
+                self.end_turns(xid, decision);
                 self.context.callbacks.ended(xid);
                 self.context.completions.notify(xid);
                 if let Some(archive) = &self.context.archive {
@@ -90,6 +91,7 @@ impl Driver {
         match decision {
             Decision::Commit => {
                 self.context.metrics.decided(decision, None);
+                self.end_turns(xid, decision);
                 tracing::debug!(%xid, "decided to commit");
             }
             Decision::RollBack => {
@@ -110,7 +112,14 @@ impl Driver {
         }
     }
 
+    fn end_turns(&self, xid: Xid, decision: Decision) {
+        let (state, now) = (self.context.state.read(), self.context.clock.at());
+        let waits = &self.context.lock_waits;
+        waits.end_turns(&state, now, xid, decision == Decision::RollBack);
+    }
+
     fn stuck(&self, xid: Xid, branch: BranchId) {
+        self.end_turns(xid, Decision::RollBack);
         self.context.metrics.stuck.increment(1);
         self.context.completions.notify(xid);
         self.context.held_completions.notify(xid);

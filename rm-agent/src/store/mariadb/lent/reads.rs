@@ -1,12 +1,14 @@
 //! Records the reads that the proxy relays, so that a branch which builds on an undone value fails.
 
 use accede_proto::Xid;
-use sqlx::{AssertSqlSafe, SqlSafeStr as _};
 
 use super::{Loan, Work};
-use crate::store::{
-    mariadb::{AtPool, undone::snapshot_after},
-    reads::{Basis, Snapshot},
+use crate::{
+    at::access::Names,
+    store::{
+        mariadb::{AtPool, undone::snapshot_after},
+        reads::{Basis, Snapshot, sources::Source},
+    },
 };
 
 /// The reads of the client's open transaction, until its first write makes it a branch.
@@ -43,6 +45,12 @@ impl Loan {
                 .into_iter()
                 .chain([snapshot_after(undos)]);
             basis.snapshot = both.reduce(Snapshot::earlier);
+            // The statements from before the XID are unknown.
+            basis.sources.add(Source {
+                names: Names::everything(),
+                snapshot: basis.snapshot.clone(),
+                is_locked: false,
+            });
             self.reads = EarlyReads(Some((xid, basis)));
         }
         Ok(())
@@ -58,20 +66,20 @@ impl Loan {
             return Err(error.into());
         }
         let Some(xid) = work.xid else { return Ok(()) };
+        let read = (work.sql, work.parameters.is_some());
         let basis = if let Some(open) = &mut self.branch {
             &mut open.own_branch().basis
         } else if work.autocommits && !work.is_in_transaction {
             return self
                 .pool
-                .before_read(xid, &mut Basis::default(), None)
+                .before_read(xid, &mut Basis::default(), read)
                 .await;
         } else {
             let earlier = self.reads.take(work.xid).filter(|_| work.is_in_transaction);
             let basis = earlier.unwrap_or_else(|| self.pool.first_reads().new_basis(work.xid));
             &mut self.reads.0.insert((xid, basis)).1
         };
-        let sql = AssertSqlSafe(work.sql).into_sql_str();
-        self.pool.before_read(xid, basis, Some(&sql)).await
+        self.pool.before_read(xid, basis, read).await
     }
 
     /// Precedes the end of a branch whose transaction goes on. Its next branch builds on the same

@@ -12,13 +12,16 @@ use crate::{
     at::{image::RowImage, postgres::rewrite::from_hex, table::Table},
     error::{Error, sql_state},
     registrar::{LockKey, RowLocks},
-    store::postgres::{
-        capture::{
-            notes,
-            report::{Report, table_id, unknown_format},
+    store::{
+        postgres::{
+            capture::{
+                notes,
+                report::{Report, table_id, unknown_format},
+            },
+            catalog::TableInfo,
+            images::decode,
         },
-        catalog::TableInfo,
-        images::decode,
+        reads::Snapshot,
     },
 };
 
@@ -73,6 +76,8 @@ impl Local<'_> {
         if report.skipped.is_empty() {
             return Ok(());
         }
+        // The skips may be those of any earlier statement.
+        self.snapshot_for_doubts = None;
         self.proxied.use_locked(report)?;
         let planner = self.proxied.pool.planner();
         let mut catalog = self.proxied.catalog().await?;
@@ -112,6 +117,19 @@ impl Local<'_> {
     /// The coordinator's refusal of the wait for a row lock, or the stale read that
     /// [`failed`](Self::failed) explains.
     pub async fn confirm(&mut self) -> Result<(), Error> {
+        let first = self.branch.basis.snapshot.clone();
+        self.branch.basis.snapshot = self.snapshot_for_doubts.take().or_else(|| first.clone());
+        let confirmed = self.wait_for_unconfirmed().await;
+        self.branch.basis.snapshot = first;
+        confirmed
+    }
+
+    /// Names a snapshot that precedes the statements behind the next doubts.
+    pub fn doubt_since(&mut self, snapshot: &str) {
+        self.snapshot_for_doubts = Snapshot::parse(snapshot);
+    }
+
+    async fn wait_for_unconfirmed(&mut self) -> Result<(), Error> {
         let keys = std::mem::take(&mut self.unconfirmed).into_iter();
         let locks = RowLocks {
             shared: keys.map(LockKey::from).collect(),

@@ -33,8 +33,9 @@ use crate::{
             connection::XaSession,
             undone, xa,
         },
+        reads::Check,
         tables::own_tables::hex,
-        transaction::{lock_check::LockCheck, outcome::Outcome},
+        transaction::{lock_check::LockCheck, outcome::Outcome, turns::changed_keys},
         xa::name::of_branch,
     },
 };
@@ -229,25 +230,40 @@ impl<'a> Local<'a> {
                 None => self.branch.register(pool, xid, locks, Vec::new()).await?,
             })
         };
-        let (joined, outcome) = unless_canceled(&mut self.canceled, register).await?;
+        let (joined, mut outcome) = unless_canceled(&mut self.canceled, register).await?;
         let left = self.branch.left(joined.sent, joined.registered.give_up);
         let insert = format!(
             "{}, {schema}.{}($6, $7, $8), accede_capture.release()",
             insert_undo_record(&format!("{schema}.undo_log")),
             undone::CHECK
         );
-        let mut values = vec![
+        let values = [
             xid.as_u64().to_string(),
             joined.registered.branch.to_string(),
             format!("\\x{}", hex(&record)),
             format!("{} ms", left.as_millis()),
             keys,
         ];
+        let requests = |first: Option<&str>, check: Option<&Check>| {
+            let check = check.map_or(["0", "{}", "{}"].map(String::from), undone::arguments);
+            let insert = (insert.clone(), [&values[..], &check].concat());
+            let insert = roles::as_login(insert, role, schema);
+            let all = first.map(request).into_iter().chain(insert);
+            Vec::from_iter(all.chain([request("COMMIT")]))
+        };
         let check = self.branch.own.check.as_ref();
-        values.extend(check.map_or(["0", "{}", "{}"].map(String::from), undone::arguments));
-        let mut requests = roles::as_login((insert, values), role, schema);
-        requests.push(request("COMMIT"));
-        end(connection, xid, &requests, outcome).await?;
+        outcome.sent = true;
+        let first = requests(check.and(Some("SAVEPOINT accede")), check);
+        let mut answer = connection.ask(&first).await;
+        if let Err(error) = &answer
+            && self.branch.is_cleared(pool, error).await
+        {
+            answer = connection
+                .ask(&requests(Some("ROLLBACK TO accede"), None))
+                .await;
+        }
+        conclude(connection, xid, answer, outcome).await?;
+        self.branch.turns.keep();
         if self.branch.publishes {
             pool.written().notify_one();
         }
@@ -273,6 +289,10 @@ impl<'a> Local<'a> {
             notes::record(planner, catalog.get(), report, branch).await?;
             let probes = kept::probes(planner, catalog.get(), report, &branch.changes).await?;
             proxied.release(catalog).await?;
+            (branch.changes.tables().iter()).for_each(|table| proxied.tables.learn(table));
+            if self.open.has_locked_reads() {
+                self.changed_keys = changed_keys(&branch.changes);
+            }
             Ok((branch.written(planner).await?, probes))
         };
         let (written, probes) = with_catalog_timeout(time_limit, describe).await?;
@@ -343,21 +363,22 @@ impl<'a> Local<'a> {
             ]);
             Ok((requests, outcome))
         };
-        let (requests, outcome) = unless_canceled(&mut self.canceled, register).await?;
-        end(connection, xid, &requests, outcome).await
+        let (requests, mut outcome) = unless_canceled(&mut self.canceled, register).await?;
+        outcome.sent = true;
+        let answer = connection.ask(&requests).await;
+        conclude(connection, xid, answer, outcome).await
     }
 }
 
-/// Sends the statements that end phase one, whose first row must have the transaction's id. Reports
-/// the outcome to the coordinator.
-async fn end(
+/// Reports the outcome of the statements that end phase one to the coordinator. Their first row must have
+/// the transaction's id.
+async fn conclude(
     connection: &mut impl Connection,
     xid: Xid,
-    requests: &[Request],
-    mut outcome: Outcome,
+    answer: Result<Rows, sqlx::Error>,
+    outcome: Outcome,
 ) -> Result<(), Error> {
-    outcome.sent = true;
-    let Err(error) = connection.ask(requests).await else {
+    let Err(error) = answer else {
         return outcome.report(Ok(()));
     };
     let returned = connection.rows_before_error().concat();

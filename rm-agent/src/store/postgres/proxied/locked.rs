@@ -63,6 +63,7 @@ impl Proxied {
         for row in rows.map_err(failed())? {
             let id = table_id(row.try_get(0).map_err(failed())?)?;
             let info = self.pool.planner().written_table(id, catalog.get()).await?;
+            self.tables.learn(&info.table);
             self.locked.known.lock().insert(id.0, (id, info));
         }
         self.release(catalog).await

@@ -65,7 +65,7 @@ impl Local<'_> {
                 if !orphans && self.commit_if_unconcerned(connection, label(&rows)).await? {
                     return Ok(());
                 }
-                self.wait_for_rows(locks, orphans).await?;
+                self.wait_for_written(locks, orphans).await?;
             }
             None => self.wait_for_tables(None).await?,
         }
@@ -98,6 +98,22 @@ impl Local<'_> {
         let log =
             |error: &Error| tracing::debug!(%error, "could not tell an ordinary write's keys");
         touched.inspect_err(log).ok()
+    }
+
+    /// Like [`wait_for_rows`](Self::wait_for_rows), but an undo matters only if the transaction may have
+    /// seen a change before it.
+    async fn wait_for_written(&mut self, locks: RowLocks, orphans: bool) -> Result<(), Error> {
+        if !self.branch.basis.spans_wait {
+            match self.wait_for_rows(locks.clone(), orphans).await {
+                Err(Error::Database { source, .. }) if undone::undone_in(&source).is_some() => {}
+                waited => return waited,
+            }
+        }
+        let since = self.branch.basis.snapshot.take();
+        self.wait_for_rows(locks, orphans).await?;
+        let Some(since) = since else { return Ok(()) };
+        let check = (since, self.branch.basis.keys.clone());
+        self.branch.check_unseen(&self.proxied.pool, &check).await
     }
 
     /// Waits until no other transaction holds these rows, and fails if one was undone since the

@@ -226,3 +226,22 @@ async fn flags_allow_triggers_merge_columns_and_escrow() -> Result<()> {
     );
     Ok(())
 }
+
+#[tokio::test]
+async fn write_is_refused_only_if_an_earlier_read_could_have_seen_the_undone_transaction()
+-> Result<()> {
+    let f = Fixture::new(&[]).await?;
+    let view = "CREATE VIEW counts AS SELECT count FROM stock";
+    f.direct().await?.run(view).await?;
+    for (table, is_refused) in [("part", false), ("stock", true), ("counts", true)] {
+        let (holder, reader) = (f.undecided().await?, f.begin().await?);
+        let mut client = f.client_in(reader).await?;
+        client.run(&format!("SELECT * FROM {table}")).await?;
+        f.roll_back(holder).await?;
+        let write = client.query("UPDATE stock SET count = 98 WHERE product = 1");
+        let number = write.await?.error.map(|error| error.number);
+        assert_eq!(number, is_refused.then_some(1213), "{table}");
+        f.roll_back(reader).await?;
+    }
+    Ok(())
+}

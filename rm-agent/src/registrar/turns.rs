@@ -1,0 +1,319 @@
+//! The turns that this process has at rows, or waits for, in the coordinator's queues.
+//!
+//! A writer joins a turn's holders without awaiting a response, unless another transaction has the same
+//! row in this process, or the coordinator has lately reported the table as busy. So a quiet table costs
+//! no round trip. Nothing here can fail: in any trouble, a writer goes ahead.
+
+use std::{
+    collections::{BTreeMap, HashMap, hash_map::Entry},
+    hash::{DefaultHasher, Hash, Hasher as _},
+    time::Instant,
+};
+
+use accede_proto::{
+    Xid,
+    v1::{AskAwaited, TakeTurn, TurnRequest, turn_event::Body as Event, turn_request::Body},
+};
+use parking_lot::Mutex;
+use tokio::{
+    sync::{mpsc, oneshot},
+    time::timeout,
+};
+
+use crate::{clock, limits};
+
+/// The requests of a session, in the order in which they must be sent.
+pub(crate) type Requests = mpsc::UnboundedReceiver<TurnRequest>;
+
+/// Completes when a wait for a turn is over.
+pub(crate) type Granted = oneshot::Receiver<()>;
+
+#[derive(Debug)]
+enum Link {
+    /// There has been no session since then. The next one is told of all tickets.
+    Down(Instant),
+    Up(mpsc::UnboundedSender<TurnRequest>),
+    /// The coordinator has no queues.
+    Off,
+}
+
+#[derive(Debug)]
+struct Ticket {
+    request: TakeTurn,
+    /// Its local transaction has committed, so only the coordinator ends it.
+    is_kept: bool,
+}
+
+impl Ticket {
+    fn has_writer_of(&self, other: &TakeTurn) -> bool {
+        let own = &self.request;
+        own.xid == other.xid && (own.xid != 0 || own.local_transaction == other.local_transaction)
+    }
+}
+
+/// An agent's turns. It is not part of this crate's stable API.
+#[derive(Debug)]
+pub struct Turns(Mutex<State>);
+
+#[derive(Debug)]
+struct State {
+    link: Link,
+    last_number: u64,
+    tickets: BTreeMap<u64, Ticket>,
+    /// The tickets that do not hold their turn yet. Dropping a sender wakes its waiter.
+    waiters: BTreeMap<u64, oneshot::Sender<()>>,
+    /// The tickets for each row, by its [`id`].
+    rows: HashMap<u64, Vec<u64>>,
+    /// How many tickets each table has, by its [`id`].
+    tables: HashMap<u64, usize>,
+    /// Until when each table counts as busy, by its [`id`].
+    busy: HashMap<u64, Instant>,
+    questions: HashMap<u64, oneshot::Sender<bool>>,
+    last_rollback: Option<Instant>,
+}
+
+/// Identifies a table or a row of a resource. A collision only costs a round trip.
+fn id(resource: &str, name: impl Hash) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    (resource, name).hash(&mut hasher);
+    hasher.finish()
+}
+
+impl Turns {
+    pub(crate) fn new() -> Self {
+        Self(Mutex::new(State {
+            link: Link::Down(clock::now()),
+            last_number: 0,
+            tickets: BTreeMap::new(),
+            waiters: BTreeMap::new(),
+            rows: HashMap::new(),
+            tables: HashMap::new(),
+            busy: HashMap::new(),
+            questions: HashMap::new(),
+            last_rollback: None,
+        }))
+    }
+
+    /// Begins a session. A new leader has no turns, so it is told of the holders, and then of the
+    /// waiters in their order.
+    pub(crate) fn connect(&self, opening: Body) -> Requests {
+        let (sender, requests) = mpsc::unbounded_channel();
+        let mut state = self.0.lock();
+        state.link = Link::Up(sender);
+        state.send(opening);
+        let all = state.tickets.values().map(|it| it.request.clone());
+        let (waiters, mut holders): (Vec<_>, Vec<_>) =
+            all.partition(|it| state.waiters.contains_key(&it.ticket));
+        holders.iter_mut().for_each(|it| it.wait_limit_ms = 0);
+        for request in holders.into_iter().chain(waiters) {
+            state.send(Body::Take(request));
+        }
+        requests
+    }
+
+    pub(crate) fn disconnect(&self) {
+        let mut state = self.0.lock();
+        state.questions.clear();
+        if matches!(state.link, Link::Up(_)) {
+            state.link = Link::Down(clock::now());
+        }
+    }
+
+    /// Lets all waiters go ahead, and takes no more turns until the next session.
+    pub(crate) fn turn_off(&self) {
+        let mut state = self.0.lock();
+        state.link = Link::Off;
+        state.questions.clear();
+        while let Some((&ticket, _)) = state.tickets.first_key_value() {
+            state.remove(ticket);
+        }
+    }
+
+    pub(crate) fn handle(&self, event: Event) {
+        let mut state = self.0.lock();
+        match event {
+            Event::Proceed(ticket) => drop(state.waiters.remove(&ticket)),
+            Event::Ended(ended) => {
+                state.remove(ended.ticket);
+                if ended.is_rolled_back {
+                    state.last_rollback = Some(clock::now());
+                }
+            }
+            Event::Busy(busy) => {
+                let now = clock::now();
+                state.busy.retain(|_, until| now < *until);
+                let table = id(&busy.resource, &busy.table);
+                state.busy.insert(table, now + limits::CONTENDED_FOR);
+            }
+            Event::Awaited(awaited) => {
+                if let Some(question) = state.questions.remove(&awaited.ticket) {
+                    // The asker may have got its connection meanwhile.
+                    let _ = question.send(awaited.is_awaited);
+                }
+            }
+        }
+    }
+
+    /// Whether an ordinary write may have to wait in this table. It never needs the coordinator otherwise.
+    pub(crate) fn is_in_use(&self, resource: &str, table: &str) -> bool {
+        let (state, table) = (self.0.lock(), id(resource, table));
+        matches!(state.link, Link::Up(_))
+            && (state.tables.contains_key(&table) || state.is_busy(table))
+    }
+
+    /// Whether the turn of a transaction that has rolled back has ended after this time.
+    pub(crate) fn has_seen_rollback(&self, since: Instant) -> bool {
+        self.0.lock().last_rollback >= Some(since)
+    }
+
+    /// Asks for a turn. Returns its ticket, unless none is needed, and what to wait for, if anything.
+    /// A request without `local_transaction` begins a new one, which is identified by that ticket.
+    pub(crate) fn take(&self, mut request: TakeTurn) -> Option<(u64, Option<Granted>)> {
+        let mut state = self.0.lock();
+        let (row, table) = (
+            id(&request.resource, &request.row),
+            id(&request.resource, &request.table),
+        );
+        let others = state.rows.get(&row).into_iter().flatten();
+        let mut others = others.peekable();
+        let has_rival = others.peek().is_some() || state.is_busy(table);
+        let is_holder = others.any(|ticket| {
+            !state.waiters.contains_key(ticket) && state.tickets[ticket].has_writer_of(&request)
+        });
+        if state.is_unavailable() || request.xid == 0 && !has_rival {
+            return None;
+        }
+        if is_holder || !has_rival {
+            request.wait_limit_ms = 0;
+        }
+        let ticket = state.next_number();
+        request.ticket = ticket;
+        if request.local_transaction == 0 {
+            request.local_transaction = ticket;
+        }
+        let (waiter, granted) = (request.wait_limit_ms > 0).then(oneshot::channel).unzip();
+        state.send(Body::Take(request.clone()));
+        state.rows.entry(row).or_default().push(ticket);
+        *state.tables.entry(table).or_default() += 1;
+        state.waiters.extend(waiter.map(|waiter| (ticket, waiter)));
+        let is_kept = false;
+        state.tickets.insert(ticket, Ticket { request, is_kept });
+        Some((ticket, granted))
+    }
+
+    /// Waits for a turn, but not for long without a coordinator.
+    pub(crate) async fn wait(&self, ticket: u64, granted: &mut Granted) {
+        while timeout(limits::TURN_RECONNECT / 4, &mut *granted)
+            .await
+            .is_err()
+        {
+            if self.0.lock().is_unavailable() {
+                return self.give_back(ticket);
+            }
+        }
+    }
+
+    pub(crate) fn give_back(&self, ticket: u64) {
+        self.0.lock().give_back(ticket);
+    }
+
+    /// Keeps a turn until its global transaction can no longer undo the row. One ticket is enough for that.
+    pub(crate) fn keep(&self, ticket: u64) {
+        let mut state = self.0.lock();
+        let Some(Ticket { request, .. }) = state.tickets.get(&ticket) else {
+            return;
+        };
+        let others = state.rows.get(&id(&request.resource, &request.row));
+        let mut others = others.into_iter().flatten().map(|it| &state.tickets[it]);
+        if others.any(|other| other.is_kept && other.has_writer_of(request)) {
+            state.give_back(ticket);
+        } else if let Some(kept) = state.tickets.get_mut(&ticket) {
+            kept.is_kept = true;
+        }
+    }
+
+    /// Whether others wait for a turn of this transaction.
+    pub(crate) async fn is_awaited(&self, xid: Xid) -> bool {
+        let (question, answer) = oneshot::channel();
+        {
+            let mut state = self.0.lock();
+            if !matches!(state.link, Link::Up(_)) {
+                return false;
+            }
+            let (ticket, xid) = (state.next_number(), xid.as_u64());
+            state.questions.insert(ticket, question);
+            state.send(Body::AskAwaited(AskAwaited { ticket, xid }));
+        }
+        answer.await == Ok(true)
+    }
+
+    /// How many local transactions wait for a turn in this resource.
+    pub(crate) fn waiters(&self, resource: &str) -> usize {
+        self.0.lock().waiters_in(resource).count()
+    }
+
+    /// Lets the newest waiter in this resource go ahead, so that it soon frees its connection.
+    /// Returns whether there was one.
+    pub(crate) fn dismiss_waiter(&self, resource: &str) -> bool {
+        let mut state = self.0.lock();
+        let newest = state.waiters_in(resource).last();
+        newest.inspect(|ticket| state.give_back(*ticket)).is_some()
+    }
+}
+
+impl State {
+    fn next_number(&mut self) -> u64 {
+        self.last_number += 1;
+        self.last_number
+    }
+
+    fn is_busy(&self, table: u64) -> bool {
+        (self.busy.get(&table)).is_some_and(|until| clock::now() < *until)
+    }
+
+    fn is_unavailable(&self) -> bool {
+        match self.link {
+            Link::Down(since) => clock::now() >= since + limits::TURN_RECONNECT,
+            Link::Up(_) => false,
+            Link::Off => true,
+        }
+    }
+
+    fn waiters_in(&self, resource: &str) -> impl Iterator<Item = u64> {
+        let waiters = self.waiters.keys().copied();
+        waiters.filter(move |ticket| self.tickets[ticket].request.resource == resource)
+    }
+
+    fn send(&self, body: Body) {
+        if let Link::Up(requests) = &self.link {
+            // If the session has ended, the next one is told of all tickets.
+            let _ = requests.send(TurnRequest { body: Some(body) });
+        }
+    }
+
+    fn give_back(&mut self, ticket: u64) {
+        if self.remove(ticket).is_some() {
+            self.send(Body::GiveBack(ticket));
+        }
+    }
+
+    fn remove(&mut self, ticket: u64) -> Option<Ticket> {
+        let removed = self.tickets.remove(&ticket)?;
+        self.waiters.remove(&ticket);
+        let request = &removed.request;
+        if let Entry::Occupied(mut row) = self.rows.entry(id(&request.resource, &request.row)) {
+            row.get_mut().retain(|other| *other != ticket);
+            if row.get().is_empty() {
+                row.remove();
+            }
+        }
+        if let Entry::Occupied(mut count) = self.tables.entry(id(&request.resource, &request.table))
+        {
+            *count.get_mut() -= 1;
+            if *count.get() == 0 {
+                count.remove();
+            }
+        }
+        Some(removed)
+    }
+}

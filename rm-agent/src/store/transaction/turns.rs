@@ -1,0 +1,299 @@
+//! Lets a local transaction wait for its turn at a row before it locks that row.
+//!
+//! A writer that locks first blocks the row's undecided owner, and must fail if that rolls back. So
+//! UPDATE, DELETE, upserts and `FOR UPDATE` take turns for the keys that their text gives. A turn lasts
+//! until the global decision if the row was changed, and otherwise until the local transaction ends.
+
+use std::{
+    collections::{BTreeSet, HashMap, VecDeque},
+    sync::Arc,
+    time::Duration,
+};
+
+use accede_proto::{
+    Xid,
+    v1::{LocalLocks, TakeTurn},
+};
+
+use tokio::time::timeout;
+
+use super::{AtConnection, statement::Statement};
+use crate::{
+    at::{
+        access::{Access, Locking, Names, Syntax},
+        lock_key::named_keys,
+        named::keys::{Keys, Parameter},
+        table::Table,
+        undo::Changes,
+    },
+    clock,
+    context::Kind,
+    limits,
+    registrar::turns::{Granted, Turns},
+    store::{dialect::Dialect, pool::AtPool},
+};
+
+/// A statement that is about to run.
+pub(in crate::store) struct Upcoming<'a> {
+    pub(in crate::store) xid: Option<Xid>,
+    pub(in crate::store) access: &'a Access,
+    /// The keys of the rows that it locks, if they are known.
+    pub(in crate::store) keys: Option<&'a Keys>,
+    /// The transaction has written a child of one of these rows, for which InnoDB has locked it.
+    pub(in crate::store) has_child: bool,
+    pub(in crate::store) wait_limit: Duration,
+}
+
+/// A row that the local transaction has named.
+#[derive(Debug)]
+struct Row {
+    table: String,
+    key: Vec<u8>,
+    is_exact: bool,
+    ticket: Option<u64>,
+    is_changed: bool,
+}
+
+/// The turns of one local transaction. Dropping it gives back those that it has not kept.
+#[derive(Debug, Default)]
+pub(in crate::store) struct LocalTurns {
+    turns: Option<Arc<Turns>>,
+    rows: Vec<Row>,
+    /// The requests that follow the awaited one, each with its position in `rows`.
+    unsent: VecDeque<(usize, TakeTurn)>,
+    awaited: Option<(u64, Granted)>,
+    /// The index by which it first locked rows of each table, or `None` once it has locked unknown ones.
+    indexes: HashMap<String, Option<Arc<str>>>,
+    locks: LocalLocks,
+}
+
+impl Drop for LocalTurns {
+    fn drop(&mut self) {
+        if let Some(turns) = &self.turns {
+            let tickets = self.rows.iter().filter_map(|row| row.ticket);
+            tickets.for_each(|ticket| turns.give_back(ticket));
+        }
+    }
+}
+
+/// The name under which the coordinator knows a statement's table.
+fn table_of(access: &Access) -> Option<String> {
+    Some(access.table.as_ref()?.name.to_lowercase())
+}
+
+impl<DB: Dialect> AtPool<DB> {
+    /// Reads a statement's text. One with its values in it seldom comes again, so it is not cached.
+    pub(in crate::store) fn access(&self, sql: &str, is_prepared: bool) -> Arc<Access> {
+        let is_cached = is_prepared && sql.len() <= limits::MAX_REMEMBERED_SQL_BYTES;
+        if let Some(known) = is_cached.then(|| self.accesses().peek(sql)).flatten() {
+            return known;
+        }
+        let access = Arc::new(Access::of(sql, DB::SYNTAX.unwrap_or(Syntax::Postgres)));
+        if is_cached {
+            (self.accesses()).insert(sql.into(), Arc::clone(&access), clock::now());
+        }
+        access
+    }
+
+    /// Whether a statement's keys are worth computing. An ordinary write needs none in a table in which
+    /// nobody has a turn.
+    pub(in crate::store) fn wants_keys(&self, xid: Option<Xid>, access: &Access) -> bool {
+        let is_in_use = || {
+            let both = self.registrar().turns().zip(table_of(access));
+            both.is_some_and(|(turns, table)| turns.is_in_use(self.resource(), &table))
+        };
+        access.may_name_rows() && (xid.is_some() || is_in_use())
+    }
+}
+
+impl LocalTurns {
+    /// Precedes each statement. Returns whether it must [`wait`](Self::wait).
+    pub(in crate::store) fn request<DB: Dialect>(
+        &mut self,
+        pool: &AtPool<DB>,
+        statement: &Upcoming<'_>,
+    ) -> bool {
+        self.stop_waiting();
+        let (access, held) = (statement.access, self.locks);
+        // Even a read may take a lock, such as an advisory one.
+        self.locks = held.max(LocalLocks::Known);
+        if access.locking == Locking::NoExistingRows {
+            return false;
+        }
+        let fits = |keys: &&Keys| self.rows.len() + keys.rows.len() <= limits::MAX_TURNS;
+        let (keys, table) = (statement.keys.filter(fits), table_of(access));
+        if keys.is_none() || !access.is_simple {
+            self.locks = LocalLocks::Unknown;
+        }
+        let (Some(table), Some(turns)) = (table, pool.registrar().turns()) else {
+            return false;
+        };
+        let Some(keys) = keys else {
+            self.indexes.insert(table, None);
+            return false;
+        };
+        // Under another key or condition, it may already have locked the row that the holder waits for.
+        let index = Some(Arc::clone(&keys.index));
+        let first_index = self.indexes.entry(table.clone()).or_insert(index.clone());
+        let wait_limit_ms = match *first_index == index && !statement.has_child {
+            true => u32::try_from(statement.wait_limit.as_millis()).unwrap_or(u32::MAX),
+            false => 0,
+        };
+        self.turns = Some(Arc::clone(turns));
+        for key in &keys.rows {
+            if self.rows.iter().any(|row| row.key == *key) {
+                continue;
+            }
+            let request = TakeTurn {
+                xid: statement.xid.map_or(0, Xid::as_u64),
+                resource: pool.resource().to_owned(),
+                table: table.clone(),
+                row: key.clone().into(),
+                wait_limit_ms,
+                local_locks: held.into(),
+                ..TakeTurn::default()
+            };
+            self.unsent.push_back((self.rows.len(), request));
+            self.rows.push(Row {
+                table: table.clone(),
+                key: key.clone(),
+                is_exact: keys.are_exact,
+                ticket: None,
+                is_changed: false,
+            });
+        }
+        self.send_until_wait();
+        self.awaited.is_some()
+    }
+
+    /// Turns are taken one after the other, like the database's locks.
+    fn send_until_wait(&mut self) {
+        self.awaited = None;
+        while let Some(turns) = self.turns.as_ref().filter(|_| self.awaited.is_none())
+            && let Some((position, mut request)) = self.unsent.pop_front()
+        {
+            request.local_transaction = self.rows.iter().find_map(|row| row.ticket).unwrap_or(0);
+            if let Some((ticket, granted)) = turns.take(request) {
+                self.rows[position].ticket = Some(ticket);
+                self.awaited = granted.map(|granted| (ticket, granted));
+            }
+        }
+    }
+
+    /// Waits for the requested turns.
+    pub(in crate::store) async fn wait(&mut self) {
+        while let (Some(turns), Some((ticket, granted))) = (&self.turns, &mut self.awaited) {
+            turns.wait(*ticket, granted).await;
+            self.send_until_wait();
+        }
+    }
+
+    /// Stops waiting, because the statement has been canceled or must not wait longer.
+    fn stop_waiting(&mut self) {
+        if let (Some(turns), Some((ticket, _))) = (&self.turns, self.awaited.take()) {
+            turns.give_back(ticket);
+            let position = self.rows.iter().position(|row| row.ticket == Some(ticket));
+            self.rows.truncate(position.unwrap_or(self.rows.len()));
+        }
+        self.unsent.clear();
+    }
+
+    pub(in crate::store) fn has_tickets(&self) -> bool {
+        self.rows.iter().any(|row| row.ticket.is_some())
+    }
+
+    /// Notes which rows the local transaction is about to commit.
+    pub(in crate::store) fn note_changes(&mut self, changes: &Changes) {
+        if self.rows.is_empty() {
+            return;
+        }
+        let (keys, tables) = (changed_keys(changes), changes.tables());
+        for row in &mut self.rows {
+            row.is_changed = match row.is_exact {
+                true => keys.contains(&row.key),
+                false => tables.iter().any(|it| it.name.to_lowercase() == row.table),
+            };
+        }
+    }
+
+    /// Follows the commit of a branch, and keeps the turns of its rows.
+    pub(in crate::store) fn keep(&mut self) {
+        let changed = self.rows.iter_mut().filter(|row| row.is_changed);
+        for ticket in changed.filter_map(|row| row.ticket.take()) {
+            self.turns.iter().for_each(|turns| turns.keep(ticket));
+        }
+    }
+}
+
+/// The primary keys and all unique values of the changed rows.
+pub(in crate::store) fn changed_keys(changes: &Changes) -> BTreeSet<Vec<u8>> {
+    let mut keys = BTreeSet::new();
+    for (table, rows) in changes.rows() {
+        let images = rows.iter().flat_map(|row| [&row.before, &row.after]);
+        keys.extend(
+            images
+                .flatten()
+                .flat_map(|it| named_keys(table, it).exclusive),
+        );
+    }
+    keys
+}
+
+impl<DB: Dialect> AtConnection<DB> {
+    /// Waits for the turns at the rows that a branch's next statement locks. Returns the names through
+    /// which that statement may read undecided rows.
+    pub(super) async fn take_turns(
+        &mut self,
+        statement: &Statement<DB>,
+        plan: &DB::Plan,
+    ) -> Option<Names> {
+        DB::SYNTAX?;
+        let access = &*(self.pool).access(statement.sql.as_str(), statement.has_arguments());
+        let table = DB::table_for_turns(self, plan);
+        let (pool, branch) = (&self.pool, self.branch.as_mut()?);
+        let table = table.filter(|_| pool.wants_keys(branch.xid, access));
+        let keys = table.and_then(|table| statement.keys(access, table));
+        let shared = &branch.changes.locks().shared;
+        let mut referenced = keys.iter().flat_map(|keys| &keys.referenced);
+        let upcoming = Upcoming {
+            xid: branch.xid,
+            access,
+            keys: keys.as_ref(),
+            has_child: referenced.any(|key| shared.contains(key)),
+            wait_limit: branch.wait_limit(),
+        };
+        if branch.turns.request(pool, &upcoming) {
+            let wait = Box::pin(branch.turns.wait());
+            match branch.kind {
+                // This limit is for all waits together, however well the queue moves.
+                Kind::Checked(Some(_)) => drop(timeout(upcoming.wait_limit, wait).await),
+                _ => wait.await,
+            }
+            branch.turns.stop_waiting();
+            pool.first_reads().note_wait(branch.xid, &mut branch.basis);
+        }
+        // A locking read returns only decided rows.
+        let is_decided = access.locking == Locking::Read && access.is_simple && keys.is_some();
+        Some(
+            if is_decided {
+                &access.calls
+            } else {
+                &access.reads
+            }
+            .clone(),
+        )
+    }
+}
+
+impl<DB: Dialect> Statement<DB> {
+    /// The keys by which the statement names the rows that it locks in `table`.
+    pub(in crate::store) fn keys(&self, access: &Access, table: &Table) -> Option<Keys> {
+        let parameters = || -> Vec<Parameter> {
+            match self.has_arguments() {
+                true => DB::parameters(self.arguments()),
+                false => Vec::new(),
+            }
+        };
+        access.keys(self.sql.as_str(), table, parameters)
+    }
+}

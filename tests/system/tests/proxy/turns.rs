@@ -1,0 +1,113 @@
+//! Writers wait for their turn at a row before they lock it, through the proxy and with the library.
+
+use accede_proto::v1::{GetStatusRequest, Status, operator_client::OperatorClient};
+use anyhow::{Context as _, Result};
+use rustix::process::Signal;
+
+use crate::{
+    fixture::{Fixture, TAKE},
+    route::Routes,
+};
+
+const LOCK: &str = "SELECT count FROM stock WHERE product = 1 FOR UPDATE";
+
+async fn log_length(f: &Fixture) -> Result<u64> {
+    let mut operator = OperatorClient::connect(f.coordinator_url.clone()).await?;
+    let status = operator.get_status(GetStatusRequest {}).await?;
+    Ok(status.get_ref().applied_index)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn waiters_neither_block_the_owner_nor_fail_when_it_rolls_back() -> Result<()> {
+    let f = Fixture::new().await?;
+    let routes = Routes::new(&f).await?;
+    for route in &routes.both {
+        let count = i32::try_from(f.count().await?)?;
+        let (owner, reader, writer) = (f.begin().await?, f.begin().await?, f.begin().await?);
+        route.run(owner, TAKE).await?;
+        let mut local = route.begin(reader).await?;
+        let reading = tokio::spawn(async move {
+            let [seen] = local.run(LOCK).await?.numbers[..] else {
+                anyhow::bail!("no row");
+            };
+            let write = format!("UPDATE stock SET count = {} WHERE product = 1", seen - 10);
+            local.run(&write).await?;
+            local.commit().await?;
+            Ok(seen)
+        });
+        f.until_queued(reader, 1).await?;
+        let second = route.clone();
+        let writing = tokio::spawn(async move { second.run(writer, TAKE).await });
+        f.until_queued(writer, 2).await?;
+        f.until_queued(owner, 2).await?;
+
+        route.run(owner, TAKE).await?;
+        f.roll_back(owner).await?;
+        assert_eq!(reading.await??, count, "{route:?}");
+        assert_eq!(f.commit(reader).await?, Status::Committed);
+        writing.await??;
+        assert_eq!(f.commit(writer).await?, Status::Committed);
+        assert_eq!(f.count().await?, i64::from(count) - 11);
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn wait_adds_no_log_entry_and_ends_with_a_cancel_request() -> Result<()> {
+    let f = Fixture::new().await?;
+    let proxy = f.proxy(&[]).await?;
+    let (owner, waiter) = (f.begin().await?, f.begin().await?);
+    let (mut owning, mut waiting) = (
+        proxy.client_in(owner).await?,
+        proxy.client_in(waiter).await?,
+    );
+    owning.ok(&["BEGIN", LOCK]).await?;
+    let before = log_length(&f).await?;
+    waiting.query(TAKE).send().await?;
+    f.until_queued(waiter, 1).await?;
+    waiting.cancel().await?;
+    let answer = waiting.answer().await?;
+    assert!(answer.contains("57014"), "{answer}");
+    // A turn whose row has not changed ends with its local transaction.
+    owning.ok(&["COMMIT"]).await?;
+    waiting.ok(&["BEGIN", LOCK, "COMMIT"]).await?;
+    assert_eq!(log_length(&f).await?, before);
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn statement_in_a_quiet_table_does_not_wait_for_the_coordinator() -> Result<()> {
+    let f = Fixture::new().await?;
+    let routes = Routes::new(&f).await?;
+    let coordinator = f.coordinator.as_ref().context("it is running")?;
+    for route in &routes.both {
+        let xid = f.begin().await?;
+        let mut local = route.begin(xid).await?;
+        coordinator.signal(Signal::STOP)?;
+        let taken = tokio::time::timeout(crate::fixture::SOON, local.run(TAKE)).await;
+        coordinator.signal(Signal::CONT)?;
+        assert_eq!(taken??.rows, 1);
+        local.commit().await?;
+        f.roll_back(xid).await?;
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn without_the_queues_a_writer_locks_first_and_waits_in_its_commit() -> Result<()> {
+    let mut f = Fixture::new().await?;
+    f.turn_queues_off().await?;
+    let routes = Routes::new(&f).await?;
+    for route in &routes.both {
+        let (owner, waiter) = (f.begin().await?, f.begin().await?);
+        route.run(owner, TAKE).await?;
+        let second = route.clone();
+        let writing = tokio::spawn(async move { second.run(waiter, TAKE).await });
+        f.until_lock_wait().await?;
+        assert_eq!(f.commit(owner).await?, Status::Committed);
+        writing.await??;
+        f.roll_back(waiter).await?;
+    }
+    assert_eq!(f.count().await?, 98);
+    Ok(())
+}
