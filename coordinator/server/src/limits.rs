@@ -112,7 +112,7 @@ pub(crate) const TURN_REVIEW: Duration = Duration::from_millis(50);
 /// How long a transaction is blocked in its database before those who wait for its turn go ahead,
 /// although their known locks should not be the cause, in milliseconds.
 pub(crate) const BLOCKED_PATIENCE_MS: u64 = 2_000;
-/// The longest pause between two reports that belong to the same blocked statement, in milliseconds.
+/// How long a transaction counts as blocked after a report that it is, in milliseconds.
 pub(crate) const BLOCKED_REPORT_GAP_MS: u64 = 250;
 /// How often an agent is told again that a table is busy, in milliseconds.
 pub(crate) const BUSY_TABLE_REPEAT_MS: u64 = 1_000;

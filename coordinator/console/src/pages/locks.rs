@@ -4,7 +4,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use accede_explain::{text, waits};
-use accede_proto::v1::{DatabaseSession, DatabaseWaits, Empty, RowLockStatus, Situation, Waits};
+use accede_proto::{
+    v1::{DatabaseSession, DatabaseWaits, Empty, RowLockStatus, Situation, Waits},
+    waits::QUEUED,
+};
 use maud::{Markup, html};
 
 use super::PageResult;
@@ -37,13 +40,16 @@ pub(super) async fn page(visit: &Visit) -> PageResult {
     Ok(Page::live("Row locks", body))
 }
 
-/// The waits that proxies with held sessions report. They can form a cycle, so they get a table.
+/// The queues at rows, and the waits that proxies with held sessions report. They can form a cycle, so
+/// they get a table.
 fn in_databases(all: &DatabaseWaits) -> Markup {
     let who = |session: &DatabaseSession| {
         html! {
             @if session.xid == 0 { (user(&waits::session(session))) } @else {
                 (parts::xid(session.xid))
-                span.soft { @if session.pid == 0 { " prepared" } @else { " session " (session.pid) } }
+                @if session.state != QUEUED {
+                    span.soft { @if session.pid == 0 { " prepared" } @else { " session " (session.pid) } }
+                }
             }
         }
     };
@@ -60,7 +66,7 @@ fn in_databases(all: &DatabaseWaits) -> Markup {
     html! {
         section #database-waits {
             h2 { "Waits in databases" }
-            (parts::table(heads, rows, "No held session is waiting for a lock or blocking another session."))
+            (parts::table(heads, rows, "No row has a queue. No held session is waiting for a lock or blocking another session."))
             @if all.more > 0 { p.soft { "There are " (number(all.more)) " more. These are the longest." } }
         }
     }

@@ -225,7 +225,7 @@ const REFUSED: &[(&[&str], &str, &str)] = &[
         "cursor WITH HOLD",
     ),
     (
-        &["BEGIN", TAKE, "RESET ALL", "DELETE FROM line", "COMMIT"],
+        &["BEGIN", TAKE, "RESET ALL", TAKE, "COMMIT"],
         "error 0A000, idle",
         "RESET ALL",
     ),

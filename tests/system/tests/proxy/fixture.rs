@@ -122,6 +122,14 @@ impl Processes {
         Self::around(home, coordinator).await
     }
 
+    /// Starts a coordinator without queues at rows, so that writers meet the checks behind those.
+    pub(crate) async fn without_queues() -> Result<Self> {
+        let (home, flags) = (TempDir::new()?, ["--wait-first=false"]);
+        let coordinator =
+            Daemon::spawn_as(binary(), &home.path().join("data"), free_port(), &flags)?;
+        Self::around(home, coordinator.serving(SOON).await?).await
+    }
+
     pub(crate) async fn around(home: TempDir, coordinator: Daemon) -> Result<Self> {
         Ok(Self {
             home,
@@ -255,18 +263,6 @@ impl Processes {
         .await
     }
 
-    /// Restarts the coordinator without its queues, so that writers meet the checks behind them.
-    pub(crate) async fn turn_queues_off(&mut self) -> Result<()> {
-        let running = self.coordinator.take().context("it is running")?;
-        running.kill()?;
-        let port = self.coordinator_url.rsplit(':').next().context("no port")?;
-        let data = self.home.path().join("data");
-        let flags = ["--wait-first=false"];
-        let daemon = Daemon::spawn_as(binary(), &data, port.parse()?, &flags)?;
-        self.coordinator = Some(daemon.serving(SOON).await?);
-        Ok(())
-    }
-
     /// Waits until a request waits for a row lock at the coordinator.
     pub(crate) async fn until_lock_wait(&self) -> Result<()> {
         let operator = OperatorClient::connect(self.coordinator_url.clone()).await?;
@@ -290,20 +286,36 @@ impl Fixture {
         Self::on(postgres::database().await).await
     }
 
+    /// See [`Processes::without_queues`].
+    pub(crate) async fn without_queues() -> Result<Self> {
+        let url = postgres::database().await;
+        Self::with(Processes::without_queues().await?, url)
+            .await?
+            .filled()
+            .await
+    }
+
     pub(crate) async fn on(url: String) -> Result<Self> {
-        let f = Self::bare(url).await?;
+        Self::bare(url).await?.filled().await
+    }
+
+    async fn filled(self) -> Result<Self> {
         sqlx::raw_sql(AssertSqlSafe(format!("{SHOP}{MORE}")))
-            .execute(&f.direct)
+            .execute(&self.direct)
             .await?;
-        schema::create(&f.url).await?;
-        schema::capture(&f.url, &["visits".to_owned()]).await?;
-        Ok(f)
+        schema::create(&self.url).await?;
+        schema::capture(&self.url, &["visits".to_owned()]).await?;
+        Ok(self)
     }
 
     /// Starts the coordinator, and installs nothing in the database.
     pub(crate) async fn bare(url: String) -> Result<Self> {
+        Self::with(Processes::start().await?, url).await
+    }
+
+    async fn with(processes: Processes, url: String) -> Result<Self> {
         Ok(Self {
-            processes: Processes::start().await?,
+            processes,
             direct: PgPool::connect(&url).await?,
             url,
         })

@@ -131,7 +131,7 @@ async fn play(
 
 #[tokio::test]
 async fn guide_isolation_table_matches_the_library_and_the_proxy() -> Result<()> {
-    let f = Fixture::new().await?;
+    let f = Fixture::without_queues().await?;
     let proxy = f.proxy(&["--lock-wait", "1m"]).await?;
     let (name, coordinator) = (
         port_and_database(&f.url)?.1,

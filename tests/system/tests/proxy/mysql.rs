@@ -58,9 +58,17 @@ async fn fill(url: &str) -> Result<()> {
 
 impl Fixture {
     async fn new(flags: &[&str]) -> Result<Self> {
+        Self::with(Processes::start().await?, flags).await
+    }
+
+    /// See [`Processes::without_queues`].
+    async fn without_queues(flags: &[&str]) -> Result<Self> {
+        Self::with(Processes::without_queues().await?, flags).await
+    }
+
+    async fn with(processes: Processes, flags: &[&str]) -> Result<Self> {
         let url = mariadb::database().await;
         fill(&url).await?;
-        let processes = Processes::start().await?;
         let proxy = processes.proxy_to(&url, flags).await?;
         Ok(Self {
             processes,

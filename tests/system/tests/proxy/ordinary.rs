@@ -29,7 +29,7 @@ async fn strict(f: &Fixture, proxy: &Proxy, statements: &[&str]) -> Result<Clien
 
 #[tokio::test]
 async fn non_global_write_waits_for_a_row_of_an_undecided_transaction() -> Result<()> {
-    let f = Fixture::new().await?;
+    let f = Fixture::without_queues().await?;
     let proxy = f.proxy(&[]).await?;
     let in_one_text = format!("SELECT set_config('accede.xid', '', true); {TOP_UP}");
     let ways: [(&[&str], &str); 6] = [
@@ -75,7 +75,7 @@ async fn non_global_write_waits_for_a_row_of_an_undecided_transaction() -> Resul
 
 #[tokio::test]
 async fn non_global_write_waits_for_undecided_unique_and_foreign_keys() -> Result<()> {
-    let f = Fixture::new().await?;
+    let f = Fixture::without_queues().await?;
     let child = "ALTER TABLE keyless ADD customer_id int REFERENCES customer";
     f.client().await?.ok(&[child]).await?;
     let proxy = f.proxy(&[]).await?;

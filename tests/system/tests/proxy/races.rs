@@ -153,7 +153,7 @@ async fn write_in_an_ended_transaction_is_refused() -> Result<()> {
 
 #[tokio::test]
 async fn a_wait_for_the_coordinator_can_be_canceled() -> Result<()> {
-    let f = Fixture::new().await?;
+    let f = Fixture::without_queues().await?;
     let proxy = f.proxy(&["--lock-wait", "10m"]).await?;
     let (first, second) = (f.begin().await?, f.begin().await?);
     proxy.client_in(first).await?.ok(&[TAKE]).await?;
@@ -173,7 +173,7 @@ async fn a_wait_for_the_coordinator_can_be_canceled() -> Result<()> {
 /// the whole cycle.
 #[tokio::test]
 async fn a_deadlock_across_the_database_and_the_coordinator_is_broken() -> Result<()> {
-    let f = Fixture::new().await?;
+    let f = Fixture::without_queues().await?;
     let proxy = f.proxy(&["--lock-wait", "10m"]).await?;
     let (first, second) = (f.begin().await?, f.begin().await?);
     let (mut holder, mut waiter) = (

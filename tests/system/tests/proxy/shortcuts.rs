@@ -25,7 +25,7 @@ CREATE CONSTRAINT TRIGGER sell AFTER INSERT ON sale INITIALLY DEFERRED FOR EACH 
 CREATE FUNCTION run(text) RETURNS int LANGUAGE plpgsql AS 'BEGIN EXECUTE $1; RETURN 1; END'"#;
 
 async fn fixture() -> Result<Fixture> {
-    let f = Fixture::new().await?;
+    let f = Fixture::without_queues().await?;
     f.client().await?.ok(&[TABLES]).await?;
     schema::capture(&f.url, &[]).await?;
     Ok(f)

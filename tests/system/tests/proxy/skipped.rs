@@ -141,7 +141,7 @@ const RESET: &[&str] = &[
 ];
 
 async fn fixture() -> Result<Fixture> {
-    let f = Fixture::new().await?;
+    let f = Fixture::without_queues().await?;
     f.client().await?.ok(&[TABLES]).await?;
     if !postgres::is_14() {
         let unique = "ALTER TABLE point ADD UNIQUE NULLS NOT DISTINCT (a, b)";

@@ -95,8 +95,7 @@ async fn statement_in_a_quiet_table_does_not_wait_for_the_coordinator() -> Resul
 
 #[tokio::test(flavor = "multi_thread")]
 async fn without_the_queues_a_writer_locks_first_and_waits_in_its_commit() -> Result<()> {
-    let mut f = Fixture::new().await?;
-    f.turn_queues_off().await?;
+    let f = Fixture::without_queues().await?;
     let routes = Routes::new(&f).await?;
     for route in &routes.both {
         let (owner, waiter) = (f.begin().await?, f.begin().await?);

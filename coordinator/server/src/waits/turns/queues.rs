@@ -316,15 +316,20 @@ impl Queues {
     /// Lets the waiters go ahead that are in trouble. Returns whether any still wait.
     pub(super) fn review(&mut self, transactions: &impl Transactions, now: Timestamp) -> bool {
         self.blocked
-            .retain(|_, blocked| now.since(blocked.last) <= BLOCKED_REPORT_GAP_MS);
+            .retain(|_, blocked| now.since(blocked.last) <= BLOCKED_PATIENCE_MS);
         // An undo can end long before its transaction, and a withdrawn branch releases its row lock.
         for row in self.awaited.clone() {
             self.expel(&row, |xid| transactions.is_over(xid, &row.resource), true);
             self.advance(&row, transactions, now);
         }
         for (row, ahead) in self.all_ahead(transactions) {
-            let reports = ahead.iter().filter_map(|one| self.blocked.get(&one.xid()?));
-            let blocked_ms = reports.map(|it| it.last.since(it.first)).max();
+            let is_current =
+                |(_, it): &(Xid, &Blocked)| now.since(it.last) <= BLOCKED_REPORT_GAP_MS;
+            let reports = ahead.iter().filter_map(|one| one.xid());
+            let reports = reports.filter_map(|xid| Some((xid, self.blocked.get(&xid)?)));
+            let reports = Vec::from_iter(reports.filter(is_current));
+            let blocked_ms = reports.iter().map(|(_, it)| it.last.since(it.first)).max();
+            let sharers = Vec::from_iter(reports.iter().flat_map(|(xid, _)| self.sharers(*xid)));
             let Some(queue) = self.queues.get_mut(&row) else {
                 continue;
             };
@@ -337,6 +342,7 @@ impl Queues {
                     LocalLocks::Unknown => blocked_ms.is_some(),
                 };
                 may_block
+                    || sharers.contains(&waiter.writer)
                     || ahead.contains(&waiter.writer)
                     || now.since(moved.max(waiter.since)) >= waiter.limit_ms
             });
@@ -346,6 +352,14 @@ impl Queues {
             self.blocked.clear();
         }
         !self.awaited.is_empty()
+    }
+
+    /// Those who hold a turn together with this transaction, and so may have locked its row.
+    fn sharers(&self, xid: Xid) -> impl Iterator<Item = Writer> {
+        let rows = self.rows_of.get(&xid).into_iter().flatten();
+        let queues = rows.filter_map(|row| self.queues.get(row));
+        let held = queues.filter(move |queue| queue.is_held_by(Writer::Global(xid)));
+        held.flat_map(|queue| queue.holders.iter().map(|(_, holder)| *holder))
     }
 
     /// For each row with waiters, everyone whom they wait for, directly or not.

@@ -189,6 +189,20 @@ fn blocked_owner_releases_the_waiters_whose_locks_may_block_it() {
 }
 
 #[test]
+fn waiter_that_shares_a_turn_with_a_blocked_owner_goes_ahead_at_once() {
+    let mut leader = Leader::default();
+    leader.take(1, 0);
+    leader.take(1, 1);
+    leader.take(2, 1);
+    leader.review_after(LIMIT_MS);
+    leader.granted();
+    let sharer = leader.take_with(2, 0, LocalLocks::Known);
+    leader.queues.note_blocked(xid(1), Timestamp(leader.now));
+    leader.review_after(1);
+    assert_eq!(leader.granted(), [sharer]);
+}
+
+#[test]
 fn turns_are_exclusive_and_in_order_and_none_outlives_its_transaction_or_session() {
     for seed in 0..300 {
         let (mut leader, mut random) = (Leader::default(), StdRng::seed_from_u64(seed));

@@ -8,7 +8,7 @@ const LOCK: &str = "SELECT count FROM stock WHERE product = 1 FOR UPDATE";
 
 #[tokio::test]
 async fn locking_read_waits_and_rolls_back_like_a_deadlock_if_the_row_is_undone() -> Result<()> {
-    let f = Fixture::new(&[]).await?;
+    let f = Fixture::without_queues(&[]).await?;
     let holder = f.undecided().await?;
     let mut client = f.client_in(f.begin().await?).await?;
     client.ok(&["BEGIN", "DELETE FROM part"]).await?;
@@ -33,7 +33,7 @@ async fn locking_read_waits_and_rolls_back_like_a_deadlock_if_the_row_is_undone(
 
 #[tokio::test]
 async fn lone_write_is_retried_after_the_holder_rolls_back_with_and_without_an_xid() -> Result<()> {
-    let f = Fixture::new(&[]).await?;
+    let f = Fixture::without_queues(&[]).await?;
     for (value, count) in [
         ("local".to_owned(), "99"),
         (f.begin().await?.to_string(), "98"),
@@ -51,7 +51,7 @@ async fn lone_write_is_retried_after_the_holder_rolls_back_with_and_without_an_x
 #[tokio::test]
 async fn ordinary_write_that_times_out_fails_alone() -> Result<()> {
     // A coordinator times nothing out in its first five seconds.
-    let f = Fixture::new(&["--lock-wait", "6s"]).await?;
+    let f = Fixture::without_queues(&["--lock-wait", "6s"]).await?;
     let (holder, mut client) = (f.undecided().await?, f.client_in("local").await?);
     client.ok(&["BEGIN", "DELETE FROM part"]).await?;
     client.fails(TAKE, 1180).await?;
@@ -139,7 +139,7 @@ async fn write_that_builds_on_an_undone_value_fails_until_it_reads_again() -> Re
 
 #[tokio::test]
 async fn kill_query_ends_a_wait_for_the_coordinator_and_nothing_after_it_commits() -> Result<()> {
-    let f = Fixture::new(&["--lock-wait", "10m"]).await?;
+    let f = Fixture::without_queues(&["--lock-wait", "10m"]).await?;
     let (_, mut client) = (f.undecided().await?, f.client_in(f.begin().await?).await?);
     client
         .ok(&["BEGIN", "DELETE FROM part WHERE id = 1"])
@@ -242,6 +242,28 @@ async fn write_is_refused_only_if_an_earlier_read_could_have_seen_the_undone_tra
         let number = write.await?.error.map(|error| error.number);
         assert_eq!(number, is_refused.then_some(1213), "{table}");
         f.roll_back(reader).await?;
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn wait_for_a_turn_survives_the_owners_rollback_and_ends_with_kill_query() -> Result<()> {
+    let f = Fixture::new(&[]).await?;
+    for value in ["local".to_owned(), f.begin().await?.to_string()] {
+        let (holder, mut client) = (f.undecided().await?, f.client_in(&value).await?);
+        client.start(TAKE).await?;
+        f.until_queued(holder, 1).await?;
+        let kill = format!("KILL QUERY {}", client.connection_id);
+        f.client_in("").await?.run(&kill).await?;
+        let error = client.finish().await?.error;
+        assert_eq!(error.map(|error| error.number), Some(1317));
+
+        client.run("BEGIN").await?;
+        client.start(LOCK).await?;
+        f.until_queued(holder, 1).await?;
+        f.roll_back(holder).await?;
+        assert_eq!(client.finish().await?.rows, [b"\x03100"]);
+        client.run("COMMIT").await?;
     }
     Ok(())
 }

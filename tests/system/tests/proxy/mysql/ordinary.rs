@@ -105,7 +105,7 @@ async fn writes_that_leave_undecided_rows_alone_need_no_coordinator() -> Result<
 
 #[tokio::test]
 async fn write_waits_for_any_branch_whose_undo_it_could_obstruct() -> Result<()> {
-    let f = Fixture::new(&[]).await?;
+    let f = Fixture::without_queues(&[]).await?;
     f.direct().await?.run(DETOURS).await?;
     let mut client = f.client_in("local").await?;
     for (undecided, ordinary) in [
@@ -175,7 +175,7 @@ async fn write_waits_for_any_branch_whose_undo_it_could_obstruct() -> Result<()>
 
 #[tokio::test]
 async fn write_waits_for_a_row_that_its_condition_is_about_to_match() -> Result<()> {
-    let f = Fixture::new(&[]).await?;
+    let f = Fixture::without_queues(&[]).await?;
     let holder = f.begin().await?;
     let expires_soon = "UPDATE stock SET count = UNIX_TIMESTAMP() + 5 WHERE product = 1";
     f.client_in(holder).await?.run(expires_soon).await?;
@@ -202,7 +202,7 @@ async fn agent_does_not_wait_for_a_table_that_its_client_has_locked() -> Result<
 
 #[tokio::test]
 async fn branch_that_commits_just_before_the_write_is_still_undone() -> Result<()> {
-    let f = Fixture::new(&[]).await?;
+    let f = Fixture::without_queues(&[]).await?;
     // This proxy knows nothing of the branch, so its write runs before it has anything to wait for.
     let other = f.proxy_to(&f.url, &[]).await?;
     for (port, error, count) in [(other.port, Some(1213), "100"), (f.proxy.port, None, "99")] {
@@ -239,7 +239,7 @@ async fn after_unseen_insert(f: &Fixture, other: &Proxy) -> Result<(Client, Xid)
 
 #[tokio::test]
 async fn second_write_waits_for_a_key_that_became_undecided_after_the_first() -> Result<()> {
-    let f = Fixture::new(&[]).await?;
+    let f = Fixture::without_queues(&[]).await?;
     let other = f.proxy_to(&f.url, &[]).await?;
     let (mut client, holder) = after_unseen_insert(&f, &other).await?;
     client.start("INSERT INTO stock VALUES (4, 1)").await?;
