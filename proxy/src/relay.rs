@@ -43,6 +43,9 @@ fn for_agent(scope: Scope) -> proxied::Scope {
 impl Rules for Sql<'_> {
     fn classify(&self, sql: &[u8]) -> Statement {
         let (statement, evades_required) = self.shared.classifier.read(sql);
+        if let (Statement::Neutral, Ok(sql)) = (&statement, str::from_utf8(sql)) {
+            self.tracker.note_setting(sql);
+        }
         match statement {
             Statement::SetXid(Some(_)) if !self.is_own_database => {
                 Statement::Invalid(self.shared.upstream.other_database())
@@ -130,6 +133,7 @@ impl Rules for Sql<'_> {
         match event {
             Event::Snapshot(snapshot) => self.tracker.note_snapshot(snapshot),
             Event::RollbackToSavepoint => self.tracker.note_unlocked(),
+            Event::NothingInserted => self.tracker.note_nothing_inserted(),
             Event::End => self.tracker.end(&self.shared.branches()),
         }
     }
@@ -182,7 +186,7 @@ impl<'a> Relay<'a> {
         how: Client,
         (startup, database): (&[u8], &[u8]),
     ) -> Self {
-        let tracker = Arc::default();
+        let tracker = Arc::new(Tracker::new(startup));
         let sql = Sql {
             tracker: Arc::clone(&tracker),
             shared,

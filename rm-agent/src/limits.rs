@@ -58,6 +58,9 @@ pub(crate) const UNDO_COUNT_KEPT: Duration = Duration::from_millis(100);
 /// The most rows for which a local transaction takes turns. A batch would crawl with more.
 pub(crate) const MAX_TURNS: usize = 32;
 
+/// How long an undecided branch keeps its turn at a row that it has only locked, before it changed others.
+pub(crate) const GUARD_TURN: Duration = Duration::from_secs(2);
+
 /// How long writers keep waiting for their turns while the agent has no coordinator. That covers an
 /// election.
 pub(crate) const TURN_RECONNECT: Duration = Duration::from_secs(3);

@@ -100,6 +100,8 @@ pub enum Event<'a> {
     Snapshot(&'a str),
     /// The client is about to roll back to a savepoint.
     RollbackToSavepoint,
+    /// The latest statement was an INSERT, and has inserted no row.
+    NothingInserted,
     /// The server has no open transaction anymore.
     End,
 }

@@ -1,5 +1,7 @@
 //! Tells from a statement's tokens, without the catalog, what it may read and which table it locks.
 
+mod tables;
+
 use std::{
     borrow::Cow,
     collections::BTreeSet,
@@ -15,14 +17,14 @@ use crate::{
     token::{Token, TokenKind, is_keyword_at},
 };
 
+/// The dialect of a text.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Syntax {
     Postgres,
     MySql,
 }
 
-/// The names through which a statement may read rows. Some are tables, views or functions, and most
-/// are columns or keywords.
+/// The tables, views and functions through which a statement may read rows.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Names(Arc<str>);
 
@@ -32,6 +34,8 @@ impl Names {
     const EVERYTHING: &str = "*";
     /// Precedes the table of a write, which reads only through that table's triggers or rules.
     const WRITTEN: char = '!';
+    /// Precedes a word before a parenthesis, which may be a function.
+    const CALLED: char = '(';
 
     /// The names of a statement that may read any table.
     pub fn everything() -> Self {
@@ -49,7 +53,12 @@ impl Names {
 
     pub fn read(&self) -> impl Iterator<Item = &str> {
         let names = self.0.split(Self::SEPARATOR);
-        names.filter(|name| !name.starts_with(Self::WRITTEN))
+        names.filter(|name| !name.is_empty() && !name.starts_with([Self::WRITTEN, Self::CALLED]))
+    }
+
+    pub fn called(&self) -> impl Iterator<Item = &str> {
+        let names = self.0.split(Self::SEPARATOR);
+        names.filter_map(|name| name.strip_prefix(Self::CALLED))
     }
 
     pub fn written(&self) -> impl Iterator<Item = &str> {
@@ -82,6 +91,8 @@ pub struct Access {
     pub table: Option<TableName>,
     /// It names no other table, and has no subquery.
     pub is_simple: bool,
+    /// It is a `FOR UPDATE` that locks every row that it reads.
+    pub locks_what_it_reads: bool,
     pub has_returning: bool,
     /// What it may read, apart from the rows that it writes.
     pub reads: Names,
@@ -113,6 +124,7 @@ impl Access {
             locking: Locking::Other,
             table: None,
             is_simple: false,
+            locks_what_it_reads: false,
             has_returning: false,
             reads: Names::everything(),
             calls: Names::everything(),
@@ -202,7 +214,9 @@ impl<'a> Text<'a> {
             .rev()
             .skip(1)
             .any(|it| self.is_symbol(it, ';'));
-        let is_known = ["select", "insert", "replace", "update", "delete", "with"];
+        let is_known = [
+            "select", "insert", "replace", "update", "delete", "with", "show",
+        ];
         if is_several || !self.is(0, &is_known) && !self.is_symbol(0, '(') {
             return None;
         }
@@ -214,23 +228,38 @@ impl<'a> Text<'a> {
                 name: self.name(place)?.into_owned(),
             })
         });
-        let is_simple = verb == Some(0) && place.is_some_and(|place| self.is_alone(place));
-        let is_call = |&index: &usize| self.is_symbol(index + 1, '(') && Some(index) != place;
+        let places = self.table_places();
+        let has_subquery = (1..self.tokens.len()).any(|it| self.is(it, &["select", "table"]));
+        let is_flat = verb == Some(0) && !has_subquery;
+        let is_simple = is_flat && place.is_some() && places.iter().all(|it| Some(*it) == place);
+        let is_call = |&index: &usize| self.is_symbol(index + 1, '(');
         let calls = || {
-            self.indexes()
+            let is_column_list = |index| Some(index) == place && !self.is(0, &["select"]);
+            let calls = self
+                .indexes()
                 .filter(is_call)
-                .filter_map(|it| self.name(it))
+                .filter(move |it| !is_column_list(*it));
+            calls.filter_map(|it| Some(format!("{}{}", Names::CALLED, self.name(it)?).into()))
         };
         let reads = match &table {
             Some(table) if is_simple && !self.is(0, &["select"]) => {
                 let written = format!("{}{}", Names::WRITTEN, table.name);
                 Names::of(calls().chain([written.into()]))
             }
-            _ => Names::of(self.indexes().filter_map(|index| self.name(index))),
+            _ => {
+                let tables = places
+                    .into_iter()
+                    .chain(place)
+                    .filter_map(|it| self.name(it));
+                Names::of(calls().chain(tables))
+            }
         };
+        let locking = verb.map_or(Locking::Other, |verb| self.locking(verb));
+        let locks_all = is_simple || is_flat && !self.has_pair(&["update"], &["of"]);
         Some(Access {
             syntax: self.syntax,
-            locking: verb.map_or(Locking::Other, |verb| self.locking(verb)),
+            locking,
+            locks_what_it_reads: locking == Locking::Read && locks_all,
             table,
             is_simple,
             has_returning: self.find(0, &["returning"]).is_some(),
@@ -246,8 +275,7 @@ impl<'a> Text<'a> {
             true => self.find(verb, &["from"])?,
             false => verb + 1,
         };
-        let fillers = ["from", "into", "only", "ignore", "low_priority", "quick"];
-        while self.is(index, &fillers) {
+        while self.is(index, &tables::FILLERS) {
             index += 1;
         }
         while self.is_symbol(index + 1, '.') {
@@ -256,33 +284,11 @@ impl<'a> Text<'a> {
         self.name(index).map(|_| index)
     }
 
-    /// Whether the table at `place` is the statement's only source of rows.
-    fn is_alone(&self, place: usize) -> bool {
-        let clauses = [
-            "set",
-            "where",
-            "values",
-            "value",
-            "order",
-            "for",
-            "returning",
-        ];
-        let end = self.find(place, &clauses).unwrap_or(self.tokens.len());
-        let is_listed = |index: usize| self.tokens[index].depth == 0 && self.is_symbol(index, ',');
-        let is_source = |index: usize| {
-            self.is(index, &["select", "join", "using", "from", "table"])
-                && !self.is(index - 1, &["distinct"])
-        };
-        let has_earlier_query = (1..place).any(|index| self.is(index, &["select", "table"]));
-        !has_earlier_query
-            && !(place..end).any(is_listed)
-            && !(place..self.tokens.len()).any(is_source)
-    }
-
     fn locking(&self, verb: usize) -> Locking {
         let has = |words: &[&str]| self.indexes().any(|index| self.is(index, words));
         let is_shared = self.has_pair(&["for", "key", "in"], &["share"]);
-        if is_shared || has(&["nowait", "wait"]) || self.has_pair(&["skip"], &["locked"]) {
+        let has_limit = has(&["nowait"]) || self.has_pair(&["update"], &["wait"]);
+        if is_shared || has_limit || self.has_pair(&["skip"], &["locked"]) {
             Locking::Other
         } else if self.is(verb, &["update", "delete"]) {
             Locking::Write

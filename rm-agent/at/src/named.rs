@@ -161,7 +161,7 @@ fn constant(expression: &Expr) -> Option<Given> {
             }
         },
         Expr::Nested(inner) => constant(inner),
-        Expr::Cast { expr, .. } => constant(expr).map(whole),
+        Expr::Cast { expr, .. } | Expr::Prefixed { value: expr, .. } => constant(expr).map(whole),
         Expr::UnaryOp {
             op: UnaryOperator::Minus,
             expr,
@@ -179,6 +179,19 @@ fn constant(expression: &Expr) -> Option<Given> {
             let literal = Literal::Array(elements.collect::<Option<_>>()?);
             Some(Given::text(expression.to_string()).known_as(literal))
         }
+        Expr::Function(function) if is_decoder(function) => {
+            let FunctionArguments::List(list) = &function.args else {
+                return None;
+            };
+            let value = |argument: &FunctionArg| match argument {
+                FunctionArg::Unnamed(FunctionArgExpr::Expr(value)) => constant(value),
+                _ => None,
+            };
+            let mut values = list.args.iter().map(value);
+            let first = values.next()??;
+            let is_fixed = |it: Option<Given>| it.is_some_and(|it| it.parameter.is_none());
+            values.all(is_fixed).then(|| whole(first))
+        }
         // A call such as `lower($1)` counts as a constant too, for unique indexes on
         // `lower(email)`.
         Expr::Function(_) => {
@@ -187,6 +200,14 @@ fn constant(expression: &Expr) -> Option<Given> {
         }
         _ => None,
     }
+}
+
+/// Whether a call is one of those with which MySQL's clients spell a binary key.
+fn is_decoder(function: &sqlparser::ast::Function) -> bool {
+    let name = function.name.to_string();
+    ["unhex", "uuid_to_bin"]
+        .iter()
+        .any(|known| known.eq_ignore_ascii_case(&name))
 }
 
 impl Given {

@@ -6,6 +6,7 @@
 
 use std::ops::Range;
 
+pub use crate::access::Syntax;
 use crate::{
     mysql, postgres,
     statement::{LockedTable, TableName},
@@ -15,13 +16,6 @@ use crate::{
 /// The words that can follow a table without being its alias.
 const NO_ALIAS: &str = "join inner left right full cross natural on using tablesample";
 const NO_ALIAS_IN_MYSQL: &str = "straight_join use force ignore partition for";
-
-/// The dialect of a text.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Syntax {
-    Postgres,
-    MySql,
-}
 
 /// The tables whose locked rows a text skips. Nearly all other texts are not even tokenized.
 pub fn tables(sql: &str, syntax: Syntax) -> Vec<LockedTable> {

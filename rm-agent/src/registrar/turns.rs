@@ -69,7 +69,8 @@ struct State {
     /// Until when each table counts as busy, by its [`id`].
     busy: HashMap<u64, Instant>,
     questions: HashMap<u64, oneshot::Sender<bool>>,
-    last_rollback: Option<Instant>,
+    /// When a rollback last ended a turn in each table, by its [`id`].
+    rollbacks: HashMap<u64, Instant>,
 }
 
 /// Identifies a table or a row of a resource. A collision only costs a round trip.
@@ -90,7 +91,7 @@ impl Turns {
             tables: HashMap::new(),
             busy: HashMap::new(),
             questions: HashMap::new(),
-            last_rollback: None,
+            rollbacks: HashMap::new(),
         }))
     }
 
@@ -134,10 +135,11 @@ impl Turns {
         match event {
             Event::Proceed(ticket) => drop(state.waiters.remove(&ticket)),
             Event::Ended(ended) => {
-                state.remove(ended.ticket);
-                if ended.is_rolled_back {
-                    state.last_rollback = Some(clock::now());
-                }
+                let removed = state.remove(ended.ticket).filter(|_| ended.is_rolled_back);
+                let table = removed.map(|it| id(&it.request.resource, &it.request.table));
+                state
+                    .rollbacks
+                    .extend(table.map(|table| (table, clock::now())));
             }
             Event::Busy(busy) => {
                 let now = clock::now();
@@ -161,9 +163,15 @@ impl Turns {
             && (state.tables.contains_key(&table) || state.is_busy(table))
     }
 
-    /// Whether the turn of a transaction that has rolled back has ended after this time.
-    pub(crate) fn has_seen_rollback(&self, since: Instant) -> bool {
-        self.0.lock().last_rollback >= Some(since)
+    /// When a rollback last ended a turn in one of these tables.
+    pub(crate) fn last_rollback<'a>(
+        &self,
+        resource: &str,
+        tables: impl Iterator<Item = &'a str>,
+    ) -> Option<Instant> {
+        let state = self.0.lock();
+        let last = |table: &str| state.rollbacks.get(&id(resource, table.to_lowercase()));
+        tables.filter_map(last).max().copied()
     }
 
     /// Asks for a turn. Returns its ticket, unless none is needed, and what to wait for, if anything.

@@ -10,13 +10,14 @@ pub(super) mod sources;
 use std::{
     collections::{BTreeSet, HashMap, HashSet},
     sync::Arc,
+    time::Instant,
 };
 
 use accede_proto::Xid;
 use parking_lot::Mutex;
 use sqlx::SqlStr;
 
-use self::sources::{Record, Source, Sources, Undo};
+use self::sources::{Locks, Record, Source, Sources, Undo};
 use super::planning::metadata_cache::MetadataCache;
 use crate::{
     at::{access::Names, lock_key::hash},
@@ -88,6 +89,7 @@ struct Reader {
     again: Option<Snapshot>,
     /// The snapshot that covers the next read. A failure or a wait for a turn calls for a new one.
     recent: Option<Snapshot>,
+    recent_at: Instant,
     sources: Sources,
 }
 
@@ -142,6 +144,7 @@ impl Reads {
             None => Reader {
                 first: snapshot.clone(),
                 recent: Some(snapshot),
+                recent_at: clock::now(),
                 sources: Sources::default(),
                 retried: HashSet::new(),
                 again: None,
@@ -151,7 +154,9 @@ impl Reads {
                     let again = reader.again.into_iter();
                     reader.again = Some(again.fold(snapshot.clone(), Snapshot::earlier));
                 }
-                reader.recent.get_or_insert_with(|| snapshot.clone());
+                if reader.recent.is_none() {
+                    (reader.recent, reader.recent_at) = (Some(snapshot.clone()), clock::now());
+                }
                 reader.first = reader.first.earlier(snapshot);
                 reader
             }
@@ -164,7 +169,7 @@ impl Reads {
         basis.sources.add(Source {
             names,
             snapshot: basis.renewed.as_ref().or(basis.snapshot.as_ref()).cloned(),
-            is_locked: false,
+            locks: Locks::None,
         });
         self.share(xid, basis);
     }
@@ -182,8 +187,7 @@ impl Reads {
                 known.insert(names.clone());
                 reader.sources.add(Source {
                     names,
-                    snapshot: source.snapshot.clone(),
-                    is_locked: false,
+                    ..source.clone()
                 });
             }
         };
@@ -199,6 +203,21 @@ impl Reads {
         let has_read = xid.and_then(|xid| self.with(xid, |reader| reader.recent = None));
         basis.is_outdated = basis.snapshot.is_some();
         basis.spans_wait |= basis.is_outdated || has_read.is_some();
+    }
+
+    /// Precedes a read of a table that was last `undone` then. An older snapshot would not show that the
+    /// read comes after the undo.
+    pub(super) fn note_undo(&self, xid: Option<Xid>, basis: &mut Basis, undone: Instant) {
+        let expire = |reader: &mut Reader| {
+            reader
+                .recent
+                .take_if(|_| reader.recent_at <= undone)
+                .is_some()
+        };
+        basis.spans_wait |= xid.and_then(|xid| self.with(xid, expire)) == Some(true);
+        if basis.last_undo.replace(undone) != Some(undone) && basis.snapshot.is_some() {
+            (basis.is_outdated, basis.spans_wait) = (true, true);
+        }
     }
 
     /// Finds a transaction that has undone one of the keys in `check`, after this one may have seen its
@@ -345,9 +364,11 @@ pub(super) struct Basis {
     pub(super) shared_sources: usize,
     /// A snapshot for the statements after a wait for a turn, if they see more than `snapshot` does.
     pub(super) renewed: Option<Snapshot>,
-    /// There has been such a wait since the latest snapshot.
+    /// There has been such a wait, or an undo, since the latest snapshot.
     pub(super) is_outdated: bool,
-    /// There has been one since the first read, so an undo in between is likely.
+    /// The time of the latest undo that [`Reads::note_undo`] was told of.
+    last_undo: Option<Instant>,
+    /// There has been a wait or an undo since the first read, so the check is likely to find an undo.
     pub(super) spans_wait: bool,
     /// The next statement reads rows that it does not lock.
     pub(super) is_reading: bool,
@@ -361,7 +382,7 @@ impl Basis {
     /// Records a query. It `is_plain` unless it locks its rows.
     pub(super) fn note_select(&mut self, is_plain: bool, sql: Option<&SqlStr>) {
         self.reads |= is_plain;
-        self.is_reading = is_plain;
+        self.is_reading |= is_plain;
         self.returns |= is_plain;
         self.builds_on_reads = true;
         if self.queries.len() < QUERIES {
@@ -372,7 +393,7 @@ impl Basis {
     /// Records a write that `reads` other rows, and the table whose values it overwrites, if any.
     pub(super) fn note_write(&mut self, reads: bool, assigned: Option<&Arc<str>>) {
         self.reads |= reads;
-        self.is_reading = reads;
+        self.is_reading |= reads;
         self.builds_on_reads |= assigned.is_some();
         self.assigned.extend(assigned.cloned());
     }

@@ -238,6 +238,12 @@ impl<R: Rules> Session<R> {
                     writes.note_nothing_lasting();
                 }
             }
+            let mut later = self.unanswered.iter().skip(1);
+            if body == b"INSERT 0 0\0"
+                && later.all(|it| matches!(it.tag, frontend::CLOSE | frontend::SYNC))
+            {
+                self.rules.note(Event::NothingInserted);
+            }
             let has_rows = std::mem::take(&mut self.transaction.has_rows);
             if has_rows || READS.iter().any(|read| body.starts_with(read)) {
                 self.note_read();

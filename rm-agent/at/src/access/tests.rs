@@ -55,6 +55,16 @@ fn several_rows_are_sorted_and_an_upsert_names_each_index() {
 }
 
 #[test]
+fn binary_keys_of_mysql_are_named() {
+    for value in ["_binary'ab'", "UNHEX(?)", "uuid_to_bin('ab', 1)"] {
+        let sql = format!("DELETE FROM t WHERE id = {value}");
+        let parameters = || vec![Parameter::Text(b"ab".into())];
+        let keys = Access::of(&sql, Syntax::MySql).keys(&sql, &table(), parameters);
+        assert!(keys.is_some(), "{value}");
+    }
+}
+
+#[test]
 fn statement_that_names_no_row_or_does_not_wait_has_no_keys() {
     for sql in [
         "UPDATE t SET note = 1 WHERE note = 7",
@@ -72,7 +82,8 @@ fn statement_that_names_no_row_or_does_not_wait_has_no_keys() {
 #[test]
 fn simple_write_reads_only_through_its_functions() {
     let write = of("UPDATE t SET note = price(note) WHERE id = 7");
-    assert_eq!(Vec::from_iter(write.reads.read()), ["price"]);
+    assert_eq!(write.reads.read().count(), 0);
+    assert_eq!(Vec::from_iter(write.reads.called()), ["price"]);
     assert_eq!(Vec::from_iter(write.reads.written()), ["t"]);
     for sql in [
         "UPDATE t SET note = (SELECT n FROM Other) WHERE id = 7",
@@ -85,6 +96,44 @@ fn simple_write_reads_only_through_its_functions() {
     }
     let join = Access::of("UPDATE t, `other` SET t.note = n", Syntax::MySql);
     assert!(join.reads.read().any(|name| name == "other"));
+}
+
+#[test]
+fn query_reads_its_tables_and_not_those_that_its_columns_are_named_after() {
+    for (sql, tables) in [
+        (
+            "SELECT id, stock, extract(year FROM born) FROM a ORDER BY id, stock",
+            "a",
+        ),
+        (
+            "SELECT 1 FROM s.a x JOIN b ON x.order = b.set, ONLY c WHERE n IN (1, stock)",
+            "a b c",
+        ),
+        (
+            "SELECT (SELECT 1 FROM a), n FROM (b JOIN c USING (id)), (TABLE d) x, e",
+            "a b c d e",
+        ),
+        (
+            "SELECT n FROM a UNION SELECT stock FROM (SELECT n, stock FROM b) x, c",
+            "a b c",
+        ),
+        (
+            "SELECT n FROM a WHERE n IS DISTINCT FROM stock FOR UPDATE OF a, x",
+            "a",
+        ),
+        (
+            "WITH x AS (UPDATE a SET n = 1, stock = 2 FROM b RETURNING n) TABLE c",
+            "a b c",
+        ),
+        ("INSERT INTO a (n, stock) SELECT 1, 2 FROM b", "a b"),
+        ("SHOW search_path", ""),
+    ] {
+        assert_eq!(
+            Vec::from_iter(of(sql).reads.read()).join(" "),
+            tables,
+            "{sql}"
+        );
+    }
 }
 
 #[test]

@@ -12,5 +12,6 @@ pub mod searches;
 pub mod settings;
 pub mod skim;
 pub(crate) mod spelling;
+pub mod timeouts;
 pub mod tokens;
 pub(crate) mod update;

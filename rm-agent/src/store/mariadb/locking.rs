@@ -172,9 +172,8 @@ impl LockingPlan {
                 } else if let Some(image) = image {
                     found.add_keys(named_keys(table, image));
                 }
-                if exists {
-                    keys.add(table, None, image);
-                }
+                // As for an unchanged row, so that undecided children are not in the way.
+                keys.add(table, image, image);
             }
             rows.push(keys.exclusive.into_iter().map(Into::into).collect());
             Ok(())

@@ -171,27 +171,31 @@ impl Undos {
             Ok(Record {
                 xid: row.try_get(0)?,
                 undone_by: row.try_get(1)?,
+                written_by: None,
                 row_keys: (row.try_get::<Option<&[u8]>, _>(2)?).map(|it| hashes(it).collect()),
             })
         };
         self.query(&query).await?.iter().map(record).collect()
     }
 
-    /// Whether one of the names is that of a view or a stored function.
+    /// Whether a statement calls a stored function, or reads anything but tables. The agent may lack the
+    /// privilege to see a view at all.
     async fn hides_tables(&self, names: Names) -> Result<bool, sqlx::Error> {
-        let names = names
-            .read()
-            .map(|name| format!("_utf8mb4 {}", record::hex(name.to_lowercase().as_bytes())));
-        let is_named = |column: &str| format!("BINARY LOWER(CONVERT({column} USING utf8mb4))");
+        let tables = std::collections::BTreeSet::from_iter(names.read().map(str::to_lowercase));
+        let is_among = |column: &str, names: &mut dyn Iterator<Item = &str>| {
+            let names = names.map(|name| record::hex(name.to_lowercase().as_bytes()));
+            let names = Vec::from_iter(names.chain(["NULL".to_owned()])).join(", ");
+            format!("CAST(LOWER(CONVERT({column} USING utf8mb4)) AS BINARY) IN ({names})")
+        };
         let query = format!(
-            "SELECT 1 FROM (
-               SELECT {} AS name FROM information_schema.TABLES WHERE TABLE_TYPE = 'VIEW'
-                 AND TABLE_SCHEMA NOT IN ('mysql', 'sys', 'information_schema', 'performance_schema')
-               UNION ALL SELECT {} FROM information_schema.ROUTINES WHERE ROUTINE_SCHEMA <> 'sys'
-             ) objects WHERE name IN ({}) LIMIT 1",
-            is_named("TABLE_NAME"),
-            is_named("ROUTINE_NAME"),
-            Vec::from_iter(names.chain(["NULL".to_owned()])).join(", ")
+            "SELECT 1 FROM information_schema.TABLES
+             WHERE {} AND TABLE_SCHEMA <> 'sys'
+             HAVING COUNT(DISTINCT LOWER(TABLE_NAME)) < {} OR SUM(TABLE_TYPE = 'VIEW' AND TABLE_SCHEMA <> 'mysql')
+             UNION ALL
+             SELECT 1 FROM information_schema.ROUTINES WHERE {} AND ROUTINE_SCHEMA <> 'sys'",
+            is_among("TABLE_NAME", &mut names.read()),
+            tables.len() - usize::from(tables.contains("dual")),
+            is_among("ROUTINE_NAME", &mut names.called()),
         );
         Ok(!self.query(&query).await?.is_empty())
     }
@@ -253,7 +257,8 @@ pub(super) fn opens_read_view(plan: &Plan) -> bool {
 /// Records in `basis` what a statement reads and overwrites.
 pub(super) fn note(basis: &mut Basis, plan: &Plan, sql: &SqlStr) {
     let (Plan::Write(write) | Plan::WriteReferenced(write, _)) = plan else {
-        return basis.note_select(matches!(plan, Plan::Read), Some(sql));
+        let is_plain = matches!(plan, Plan::Read) || opens_read_view(plan);
+        return basis.note_select(is_plain, Some(sql));
     };
     let (table, Dependence { reads, assigns }) = match write {
         WritePlan::Change(plan) => (&plan.table, plan.dependence),
@@ -297,9 +302,10 @@ impl AtPool {
         (sql, is_prepared): (&str, bool),
     ) -> Result<(), sqlx::Error> {
         basis.note_select(true, Some(&AssertSqlSafe(sql).into_sql_str()));
+        let access = self.access(sql, is_prepared);
+        self.note_undos(Some(xid), basis, &access);
         self.take_snapshot(Some(xid), basis).await?;
-        let names = self.access(sql, is_prepared).reads.clone();
-        self.first_reads().note_source(Some(xid), basis, names);
+        (self.first_reads()).note_source(Some(xid), basis, access.reads.clone());
         Ok(())
     }
 }

@@ -79,7 +79,8 @@ async fn records(pool: &AtPool, check: &Check) -> Result<Vec<Record>, sqlx::Erro
     let [unassigned, running, _] = arguments(check);
     let query = format!(
         "SET LOCAL enable_seqscan = off; SET LOCAL jit = off;
-         SELECT xid, undone_by, row_keys FROM undo_log WHERE xid = ANY (ARRAY(
+         SELECT xid, undone_by, row_keys, (SELECT written_by FROM (SELECT u.*) own)
+         FROM undo_log u, (SELECT NULL::bigint AS written_by) before_migration_0012 WHERE xid = ANY (ARRAY(
            SELECT xid FROM undo_log WHERE row_keys IS NOT NULL AND ({})
              AND (undone_by = ANY ('{running}') OR undone_by >= {unassigned}
                AND undone_by < pg_catalog.pg_snapshot_xmax(pg_catalog.pg_current_snapshot())::text::bigint)))",
@@ -91,6 +92,7 @@ async fn records(pool: &AtPool, check: &Check) -> Result<Vec<Record>, sqlx::Erro
             xid: row.try_get(0)?,
             undone_by: row.try_get(1)?,
             row_keys: row.try_get(2)?,
+            written_by: row.try_get(3)?,
         })
     };
     rows.await?.iter().map(record).collect()
@@ -106,7 +108,7 @@ async fn hides_tables(pool: &AtPool, names: Names) -> Result<bool, sqlx::Error> 
         "$names",
         &format!(
             "{}, {}",
-            array(&mut names.read()),
+            array(&mut names.read().chain(names.called())),
             array(&mut names.written())
         ),
         1,
@@ -221,6 +223,9 @@ impl AtPool {
         xid: Xid,
         statement: &Statement,
     ) -> Result<(), sqlx::Error> {
+        let access = self.access(statement.sql.as_str(), statement.has_arguments());
+        let mut basis = Basis::default();
+        self.note_undos(Some(xid), &mut basis, &access);
         let snapshot = match self.first_reads().current(xid) {
             Some(current) => Some(current),
             None => {
@@ -231,8 +236,6 @@ impl AtPool {
             }
         };
         if let Some(snapshot) = snapshot {
-            let access = self.access(statement.sql.as_str(), statement.has_arguments());
-            let mut basis = Basis::default();
             basis.snapshot = Some(snapshot.clone());
             self.first_reads().note(xid, snapshot);
             (self.first_reads()).note_source(Some(xid), &mut basis, access.reads.clone());

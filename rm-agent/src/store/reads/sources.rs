@@ -20,8 +20,18 @@ pub(in crate::store) struct Source {
     pub(in crate::store) names: Names,
     /// From before the first of them. Without one, they may precede any undo.
     pub(in crate::store) snapshot: Option<Snapshot>,
-    /// Their rows are still locked, so an undo that has succeeded has restored none of them since.
-    pub(in crate::store) is_locked: bool,
+    pub(in crate::store) locks: Locks,
+}
+
+/// What the locks of a read prove, on a connection that does not wait for undecided rows.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(in crate::store) enum Locks {
+    None,
+    /// Its rows are still locked, so an undo that has succeeded has restored none of them since.
+    Held,
+    /// Its rows were still locked at this snapshot, so it has seen no branch that committed later.
+    /// It has returned only rows with these hashes of their primary keys, if they are known.
+    HeldUntil(Snapshot, Option<Vec<i64>>),
 }
 
 #[derive(Clone, Debug, Default)]
@@ -30,14 +40,14 @@ pub(in crate::store) struct Sources(pub(in crate::store) Vec<Source>);
 impl Sources {
     pub(in crate::store) fn add(&mut self, mut source: Source) {
         if self.0.len() >= limits::MAX_SOURCES {
-            (source.names, source.is_locked) = (Names::everything(), false);
+            (source.names, source.locks) = (Names::everything(), Locks::None);
         }
-        let is_same =
-            |it: &&mut Source| it.names == source.names && it.is_locked == source.is_locked;
+        let is_same = |it: &&mut Source| it.names == source.names && it.locks == source.locks;
         match self.0.iter_mut().find(is_same) {
             Some(known) => {
-                let both = known.snapshot.take().zip(source.snapshot);
-                known.snapshot = both.map(|(one, other)| one.earlier(other));
+                // The known snapshot also precedes a later statement that has none yet.
+                let earlier = |known| source.snapshot.into_iter().fold(known, Snapshot::earlier);
+                known.snapshot = known.snapshot.take().map(earlier);
             }
             None => self.0.push(source),
         }
@@ -50,15 +60,16 @@ impl Sources {
         for Source {
             names,
             snapshot,
-            is_locked,
+            locks,
         } in &self.0
         {
-            let missed = Vec::from_iter(undos.iter().filter(|undo| match is_locked {
-                true => undo.is_incomplete,
-                false => snapshot.as_ref().is_none_or(|it| !it.sees(undo.number)),
+            let missed = Vec::from_iter(undos.iter().filter(|undo| match locks {
+                Locks::Held => undo.is_incomplete,
+                _ => snapshot.as_ref().is_none_or(|it| !it.sees(undo.number)),
             }));
             let is_named = |undo: &&&Undo| {
-                names.is_everything() || names.read().any(|name| undo.has_changed(name))
+                let mut records = undo.records.iter();
+                names.is_everything() || records.any(|record| record.was_visible(names, locks))
             };
             if let Some(undo) = missed.iter().find(is_named) {
                 return vec![(undo.xid, None)];
@@ -87,6 +98,27 @@ pub(in crate::store) struct Record {
     /// The id of the undo, once there has been one.
     pub(in crate::store) undone_by: Option<i64>,
     pub(in crate::store) row_keys: Option<Vec<i64>>,
+    /// The id of the branch's transaction on PostgreSQL.
+    pub(in crate::store) written_by: Option<i64>,
+}
+
+impl Record {
+    /// Whether a read of these tables could return one of the record's changes.
+    fn was_visible(&self, names: &Names, locks: &Locks) -> bool {
+        // An older agent does not list the tables.
+        let lists_tables = |it: &&Vec<i64>| it.is_empty() || it.contains(&table_hash(""));
+        let listed = self.row_keys.as_ref().filter(lists_tables);
+        let has = |hash: i64| listed.is_none_or(|hashes| hashes.contains(&hash));
+        let has_table = names.read().map(table_hash).any(has);
+        match locks {
+            Locks::HeldUntil(until, keys) => {
+                has_table
+                    && self.written_by.is_none_or(|id| until.sees(id))
+                    && keys.as_ref().is_none_or(|it| it.iter().copied().any(has))
+            }
+            Locks::None | Locks::Held => has_table,
+        }
+    }
 }
 
 /// The rollback of a transaction that has restored one of the rows in question.
@@ -94,8 +126,8 @@ pub(super) struct Undo {
     xid: Xid,
     /// The id of an undo that has restored such a row.
     number: i64,
-    /// The hashes in all of the transaction's records; `None` if one does not list its tables.
-    hashes: Option<HashSet<i64>>,
+    /// All of the transaction's records.
+    records: Vec<Record>,
     /// Some of its branches have yet to be undone.
     is_incomplete: bool,
 }
@@ -103,7 +135,7 @@ pub(super) struct Undo {
 impl Undo {
     /// The undos of one of `keys` that `since` does not see.
     pub(super) fn all_in(records: Vec<Record>, since: &Snapshot, keys: &[i64]) -> Vec<Self> {
-        let (keys, listed) = (HashSet::<&i64>::from_iter(keys), table_hash(""));
+        let keys = HashSet::<&i64>::from_iter(keys);
         let mut transactions: BTreeMap<i64, Vec<Record>> = BTreeMap::new();
         for record in records {
             transactions.entry(record.xid).or_default().push(record);
@@ -113,32 +145,20 @@ impl Undo {
             let Some(xid) = Xid::from_u64(xid.cast_unsigned()) else {
                 continue;
             };
-            let lists = records.iter().map(|record| record.row_keys.as_ref());
-            let lists = lists.map(|it| it.filter(|it| it.is_empty() || it.contains(&listed)));
-            let lists: Option<Vec<&Vec<i64>>> = lists.collect();
             let restores = |it: &&Record| it.row_keys.iter().flatten().any(|it| keys.contains(it));
             let numbers = records
                 .iter()
                 .filter(restores)
                 .filter_map(|it| it.undone_by);
             // A transaction's undos in one database follow each other.
-            undos.extend(
-                numbers
-                    .filter(|it| !since.sees(*it))
-                    .max()
-                    .map(|number| Self {
-                        xid,
-                        number,
-                        hashes: lists.map(|lists| lists.into_iter().flatten().copied().collect()),
-                        is_incomplete: records.iter().any(|record| record.undone_by.is_none()),
-                    }),
-            );
+            let number = numbers.filter(|it| !since.sees(*it)).max();
+            undos.extend(number.map(|number| Self {
+                xid,
+                number,
+                is_incomplete: records.iter().any(|record| record.undone_by.is_none()),
+                records,
+            }));
         }
         undos
-    }
-
-    fn has_changed(&self, table: &str) -> bool {
-        let is_listed = |hashes: &HashSet<i64>| hashes.contains(&table_hash(table));
-        !table.is_empty() && self.hashes.as_ref().is_none_or(is_listed)
     }
 }

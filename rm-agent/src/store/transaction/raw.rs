@@ -16,6 +16,11 @@ impl<DB: Dialect> AtConnection<DB> {
     /// # Errors
     /// [`Error::Statement`] if the changes could not be undone.
     pub async fn raw(&mut self) -> Result<&mut DB::Connection, sqlx::Error> {
+        // Boxed, because it would otherwise make up most of its caller's future.
+        Box::pin(self.prepare_raw()).await
+    }
+
+    async fn prepare_raw(&mut self) -> Result<&mut DB::Connection, sqlx::Error> {
         if self.autocommits {
             return self.raw_without_transaction().await;
         }

@@ -9,6 +9,7 @@ use futures_util::{
 use sqlx::Either;
 
 use super::{AtConnection, State, statement::Statement};
+use crate::at::access::Syntax;
 use crate::{
     error::{Error, is_retryable},
     store::dialect::{Dialect, Failed, Step, Steps},
@@ -63,6 +64,12 @@ impl<DB: Dialect> AtConnection<DB> {
         match DB::run(self, statement, &plan).await {
             Ok(steps) => {
                 self.state = State::Open;
+                let mut results = steps.iter().filter_map(|step| step.as_ref().left());
+                if DB::SYNTAX == Some(Syntax::Postgres)
+                    && results.all(|it| DB::rows_changed(it) == 0)
+                {
+                    self.own_branch().turns.note_no_rows();
+                }
                 Ok(stream::iter(steps.into_iter().map(Ok)).boxed())
             }
             Err(Failed { error, alone }) => {

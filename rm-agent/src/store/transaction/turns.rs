@@ -7,7 +7,7 @@
 use std::{
     collections::{BTreeSet, HashMap, VecDeque},
     sync::Arc,
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use accede_proto::{
@@ -15,7 +15,7 @@ use accede_proto::{
     v1::{LocalLocks, TakeTurn},
 };
 
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use super::{AtConnection, statement::Statement};
 use crate::{
@@ -23,6 +23,7 @@ use crate::{
         access::{Access, Locking, Names, Syntax},
         lock_key::named_keys,
         named::keys::{Keys, Parameter},
+        postgres::timeouts::{Timeouts, is_local_setting},
         table::Table,
         undo::Changes,
     },
@@ -30,7 +31,7 @@ use crate::{
     context::Kind,
     limits,
     registrar::turns::{Granted, Turns},
-    store::{dialect::Dialect, pool::AtPool},
+    store::{dialect::Dialect, pool::AtPool, reads::Basis},
 };
 
 /// A statement that is about to run.
@@ -52,6 +53,8 @@ struct Row {
     is_exact: bool,
     ticket: Option<u64>,
     is_changed: bool,
+    /// It was named by `FOR UPDATE`.
+    is_read: bool,
 }
 
 /// The turns of one local transaction. Dropping it gives back those that it has not kept.
@@ -65,6 +68,10 @@ pub(in crate::store) struct LocalTurns {
     /// The index by which it first locked rows of each table, or `None` once it has locked unknown ones.
     indexes: HashMap<String, Option<Arc<str>>>,
     locks: LocalLocks,
+    /// Where the rows of the last statement begin in `rows`, if that is an upsert.
+    upserted: Option<usize>,
+    /// Those that the local transaction has set.
+    pub(in crate::store) timeouts: Timeouts,
 }
 
 impl Drop for LocalTurns {
@@ -95,6 +102,26 @@ impl<DB: Dialect> AtPool<DB> {
         access
     }
 
+    /// When a table that the statement names was last undone, as far as this process's turns show.
+    pub(in crate::store) fn last_undo(&self, access: &Access) -> Option<Instant> {
+        let tables = access.reads.read().chain(access.reads.written());
+        self.registrar()
+            .turns()?
+            .last_rollback(self.resource(), tables)
+    }
+
+    /// Precedes a statement, so that it gets a new snapshot if one of its tables has been undone.
+    pub(in crate::store) fn note_undos(
+        &self,
+        xid: Option<Xid>,
+        basis: &mut Basis,
+        access: &Access,
+    ) {
+        if let Some(undone) = self.last_undo(access) {
+            self.first_reads().note_undo(xid, basis, undone);
+        }
+    }
+
     /// Whether a statement's keys are worth computing. An ordinary write needs none in a table in which
     /// nobody has a turn.
     pub(in crate::store) fn wants_keys(&self, xid: Option<Xid>, access: &Access) -> bool {
@@ -117,6 +144,7 @@ impl LocalTurns {
         let (access, held) = (statement.access, self.locks);
         // Even a read may take a lock, such as an advisory one.
         self.locks = held.max(LocalLocks::Known);
+        self.upserted = (access.locking == Locking::Upsert).then_some(self.rows.len());
         if access.locking == Locking::NoExistingRows {
             return false;
         }
@@ -128,6 +156,11 @@ impl LocalTurns {
         let (Some(table), Some(turns)) = (table, pool.registrar().turns()) else {
             return false;
         };
+        if access.locks_what_it_reads {
+            let joined = access.reads.read().map(str::to_lowercase);
+            let joined = joined.filter(|name| *name != table);
+            self.indexes.extend(joined.map(|name| (name, None)));
+        }
         let Some(keys) = keys else {
             self.indexes.insert(table, None);
             return false;
@@ -135,8 +168,9 @@ impl LocalTurns {
         // Under another key or condition, it may already have locked the row that the holder waits for.
         let index = Some(Arc::clone(&keys.index));
         let first_index = self.indexes.entry(table.clone()).or_insert(index.clone());
+        let wait_limit = self.timeouts.cap(statement.wait_limit);
         let wait_limit_ms = match *first_index == index && !statement.has_child {
-            true => u32::try_from(statement.wait_limit.as_millis()).unwrap_or(u32::MAX),
+            true => u32::try_from(wait_limit.as_millis()).unwrap_or(u32::MAX),
             false => 0,
         };
         self.turns = Some(Arc::clone(turns));
@@ -160,6 +194,7 @@ impl LocalTurns {
                 is_exact: keys.are_exact,
                 ticket: None,
                 is_changed: false,
+                is_read: access.locking == Locking::Read,
             });
         }
         self.send_until_wait();
@@ -198,6 +233,17 @@ impl LocalTurns {
         self.unsent.clear();
     }
 
+    /// Follows a statement without rows on PostgreSQL, where `ON CONFLICT DO NOTHING` locks nothing. Other
+    /// statements keep their turns, because an INSERT often follows them.
+    pub(in crate::store) fn note_no_rows(&mut self) {
+        if let (Some(turns), Some(first), None) = (&self.turns, self.upserted.take(), &self.awaited)
+        {
+            let rows = self.rows.drain(first.min(self.rows.len())..);
+            rows.filter_map(|row| row.ticket)
+                .for_each(|ticket| turns.give_back(ticket));
+        }
+    }
+
     pub(in crate::store) fn has_tickets(&self) -> bool {
         self.rows.iter().any(|row| row.ticket.is_some())
     }
@@ -217,10 +263,28 @@ impl LocalTurns {
     }
 
     /// Follows the commit of a branch, and keeps the turns of its rows.
+    ///
+    /// A row that it has only locked before those may guard them. If the next writer locked that row and
+    /// then waited for one of the others, the owner could not return. So its turn lasts a little longer.
     pub(in crate::store) fn keep(&mut self) {
-        let changed = self.rows.iter_mut().filter(|row| row.is_changed);
-        for ticket in changed.filter_map(|row| row.ticket.take()) {
-            self.turns.iter().for_each(|turns| turns.keep(ticket));
+        let (Some(turns), Some(last)) = (
+            &self.turns,
+            self.rows.iter().rposition(|row| row.is_changed),
+        ) else {
+            return;
+        };
+        for row in &mut self.rows[..=last] {
+            match row.ticket.take_if(|_| row.is_changed || row.is_read) {
+                Some(ticket) if row.is_changed => turns.keep(ticket),
+                Some(ticket) => {
+                    let turns = Arc::clone(turns);
+                    tokio::spawn(async move {
+                        sleep(limits::GUARD_TURN).await;
+                        turns.give_back(ticket);
+                    });
+                }
+                None => {}
+            }
         }
     }
 }
@@ -251,6 +315,9 @@ impl<DB: Dialect> AtConnection<DB> {
         let access = &*(self.pool).access(statement.sql.as_str(), statement.has_arguments());
         let table = DB::table_for_turns(self, plan);
         let (pool, branch) = (&self.pool, self.branch.as_mut()?);
+        if is_local_setting(statement.sql.as_str()).is_some() {
+            branch.turns.timeouts.note(statement.sql.as_str());
+        }
         let table = table.filter(|_| pool.wants_keys(branch.xid, access));
         let keys = table.and_then(|table| statement.keys(access, table));
         let shared = &branch.changes.locks().shared;
@@ -272,8 +339,17 @@ impl<DB: Dialect> AtConnection<DB> {
             branch.turns.stop_waiting();
             pool.first_reads().note_wait(branch.xid, &mut branch.basis);
         }
+        let basis = &mut branch.basis;
+        pool.note_undos(branch.xid, basis, access);
+        // Locks and undo records do not cover the rows of a subquery.
+        basis.is_reading = match access.locking {
+            Locking::Read => !access.locks_what_it_reads,
+            _ => access.has_returning && !access.is_simple,
+        };
+        basis.reads |= basis.is_reading;
+        basis.returns |= basis.is_reading;
         // A locking read returns only decided rows.
-        let is_decided = access.locking == Locking::Read && access.is_simple && keys.is_some();
+        let is_decided = access.locks_what_it_reads && keys.is_some();
         Some(
             if is_decided {
                 &access.calls

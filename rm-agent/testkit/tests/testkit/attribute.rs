@@ -147,6 +147,10 @@ async fn public_futures_are_small() -> Result {
             "AtPool::run",
             size_of_val(&pool.run(|tx| Box::pin(query(ADD).execute(tx)))),
         ),
+        ("AtPool::begin", size_of_val(&pool.begin())),
+        ("raw", size_of_val(&pool.begin().await?.raw())),
+        ("a savepoint", size_of_val(&pool.begin().await?.begin())),
+        ("a local commit", size_of_val(&pool.begin().await?.commit())),
         ("XaPool::begin", size_of_val(&pool.xa().begin())),
     ];
     assert!(sizes.iter().all(|(_, bytes)| *bytes <= 4096), "{sizes:?}");

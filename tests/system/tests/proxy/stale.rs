@@ -232,13 +232,17 @@ async fn write_is_refused_only_if_an_earlier_read_could_have_seen_the_undone_tra
     let routes = Routes::new(&f).await?;
     let reads = [
         ("SELECT id::int FROM customer", false),
-        ("SELECT 1", false),
+        ("SELECT 1 AS stock", false),
         ("UPDATE stock SET count = 5 WHERE product = 3", false),
         ("SELECT count FROM stock WHERE product = 2", true),
         // The undone transaction has copied the value into this table.
         ("SELECT id FROM event", true),
         ("SELECT count FROM counts", true),
         ("SELECT fewest()", true),
+        (
+            "SELECT (SELECT min(count) FROM stock) FROM customer WHERE id = 1 FOR UPDATE",
+            true,
+        ),
     ];
     for route in &routes.both {
         for (read, is_refused) in reads {
@@ -260,6 +264,49 @@ async fn write_is_refused_only_if_an_earlier_read_could_have_seen_the_undone_tra
             }
             f.roll_back(second).await?;
         }
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn read_still_counts_after_its_statement_has_run_again_behind_the_undo() -> Result<()> {
+    let f = Fixture::new().await?;
+    let routes = Routes::new(&f).await?;
+    let copy = |product| format!("UPDATE stock SET count = ({READ}) WHERE product = {product}");
+    for route in &routes.both {
+        let (first, second) = (f.begin().await?, f.begin().await?);
+        route.run(first, SET_600).await?;
+        let mut local = route.begin(second).await?;
+        local.run(&copy(2)).await?;
+        let (again, undo) = (copy(1), async {
+            f.until_queued(second, 1).await?;
+            f.roll_back(first).await
+        });
+        let (written, undone) = tokio::join!(local.run(&again), undo);
+        written?;
+        undone?;
+        assert_stale(local.commit().await, route);
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn first_read_of_a_table_after_the_undo_is_not_stale_for_an_earlier_read_of_another()
+-> Result<()> {
+    let f = Fixture::new().await?;
+    let routes = Routes::new(&f).await?;
+    for route in &routes.both {
+        let (first, second, barrier) = (f.begin().await?, f.begin().await?, f.begin().await?);
+        route.run(first, SET_600).await?;
+        let mut local = route.begin(second).await?;
+        local.run("SELECT id::int FROM customer").await?;
+        f.roll_back(first).await?;
+        // Once this has had its turn, the agent has heard of the rollback.
+        route.run(barrier, &format!("{READ} FOR UPDATE")).await?;
+        local.run(READ).await?;
+        local.run(SET_599).await?;
+        local.commit().await?;
+        f.roll_back(second).await?;
     }
     Ok(())
 }

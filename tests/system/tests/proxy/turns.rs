@@ -1,12 +1,15 @@
 //! Writers wait for their turn at a row before they lock it, through the proxy and with the library.
 
+use std::time::Duration;
+
 use accede_proto::v1::{GetStatusRequest, Status, operator_client::OperatorClient};
 use anyhow::{Context as _, Result};
 use rustix::process::Signal;
+use tokio::time::timeout;
 
 use crate::{
     fixture::{Fixture, TAKE},
-    route::Routes,
+    route::{Route, Routes},
 };
 
 const LOCK: &str = "SELECT count FROM stock WHERE product = 1 FOR UPDATE";
@@ -84,7 +87,7 @@ async fn statement_in_a_quiet_table_does_not_wait_for_the_coordinator() -> Resul
         let xid = f.begin().await?;
         let mut local = route.begin(xid).await?;
         coordinator.signal(Signal::STOP)?;
-        let taken = tokio::time::timeout(crate::fixture::SOON, local.run(TAKE)).await;
+        let taken = timeout(crate::fixture::SOON, local.run(TAKE)).await;
         coordinator.signal(Signal::CONT)?;
         assert_eq!(taken??.rows, 1);
         local.commit().await?;
@@ -108,5 +111,87 @@ async fn without_the_queues_a_writer_locks_first_and_waits_in_its_commit() -> Re
         f.roll_back(waiter).await?;
     }
     assert_eq!(f.count().await?, 98);
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn check_with_for_update_does_not_fail_a_later_write_for_what_came_after_it() -> Result<()> {
+    let f = Fixture::new().await?;
+    let routes = Routes::new(&f).await?;
+    for route in &routes.both {
+        let (checker, declined) = (f.begin().await?, f.begin().await?);
+        route.run(checker, LOCK).await?;
+        route.run(declined, TAKE).await?;
+        f.roll_back(declined).await?;
+        route.run(checker, TAKE).await?;
+        f.roll_back(checker).await?;
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn for_update_that_has_gone_ahead_and_seen_an_undone_value_fails_a_later_write() -> Result<()>
+{
+    let f = Fixture::without_queues().await?;
+    let proxy = f.proxy(&[]).await?;
+    let (declined, checker) = (f.begin().await?, f.begin().await?);
+    proxy.client_in(declined).await?.ok(&[TAKE]).await?;
+    let mut client = proxy.client_in(checker).await?;
+    client.ok(&["BEGIN", LOCK, "COMMIT"]).await?;
+    f.roll_back(declined).await?;
+    assert_eq!(client.run(TAKE).await?, "error 40001, idle");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn upsert_that_does_nothing_keeps_no_turn_and_lock_timeout_still_applies() -> Result<()> {
+    let f = Fixture::new().await?;
+    let routes = Routes::new(&f).await?;
+    for route in &routes.both {
+        let (idle, owner, waiter) = (f.begin().await?, f.begin().await?, f.begin().await?);
+        let (mut upserting, mut owning) = (route.begin(idle).await?, route.begin(owner).await?);
+        upserting
+            .run("INSERT INTO stock VALUES (1, 0) ON CONFLICT DO NOTHING")
+            .await?;
+        // These routes would otherwise wait for a minute.
+        let limit = Duration::from_secs(30);
+        timeout(limit, owning.run(TAKE)).await??;
+
+        let mut waiting = route.begin(waiter).await?;
+        waiting.run("SET LOCAL lock_timeout = '50ms'").await?;
+        let error = timeout(limit, waiting.run(LOCK))
+            .await?
+            .expect_err("the row is locked");
+        assert!(error.to_string().contains("lock"), "{route:?}: {error}");
+        upserting.commit().await?;
+        owning.commit().await?;
+        f.roll_back(owner).await?;
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn owner_returns_to_a_row_that_only_guards_the_one_that_it_changes() -> Result<()> {
+    let f = Fixture::new().await?;
+    let routes = Routes::new(&f).await?;
+    let guarded = async |route: &Route, xid| {
+        let mut local = route.begin(xid).await?;
+        local
+            .run("SELECT 1 FROM stock WHERE product = 2 FOR UPDATE")
+            .await?;
+        local.run(TAKE).await?;
+        anyhow::Ok(local.commit().await?)
+    };
+    for route in &routes.both {
+        let (owner, waiter) = (f.begin().await?, f.begin().await?);
+        guarded(route, owner).await?;
+        let returning = async {
+            f.until_queued(waiter, 1).await?;
+            guarded(route, owner).await?;
+            f.commit(owner).await
+        };
+        tokio::try_join!(guarded(route, waiter), returning)?;
+        f.roll_back(waiter).await?;
+    }
     Ok(())
 }

@@ -7,7 +7,7 @@
 //! |---|---|
 //! | A queue is full, or has not moved within a waiter's limit | That waiter |
 //! | Waits form a cycle | The waiters in it, so that the state machine sees the deadlock |
-//! | A transaction ahead is blocked in its database | The waiters whose locks may be the cause |
+//! | A transaction ahead is blocked in its database, or an ordinary one stalls | The waiters whose locks may be the cause |
 
 use std::{
     collections::{HashMap, HashSet, VecDeque},
@@ -334,7 +334,13 @@ impl Queues {
                 continue;
             };
             let moved = queue.moved;
+            // Nobody reports an ordinary write as blocked.
+            let is_ordinary_ahead = ahead.iter().any(|one| one.xid().is_none());
             queue.admit(&mut self.notices, |waiter| {
+                let stalled_ms = now.since(moved.max(waiter.since));
+                let blocked_ms = blocked_ms
+                    .or((is_ordinary_ahead && stalled_ms >= BLOCKED_REPORT_GAP_MS)
+                        .then_some(stalled_ms));
                 let may_block = match waiter.local_locks {
                     LocalLocks::None => false,
                     // Such locks are seldom the cause, and going ahead risks an error.
@@ -344,7 +350,7 @@ impl Queues {
                 may_block
                     || sharers.contains(&waiter.writer)
                     || ahead.contains(&waiter.writer)
-                    || now.since(moved.max(waiter.since)) >= waiter.limit_ms
+                    || stalled_ms >= waiter.limit_ms
             });
             self.advance(&row, transactions, now);
         }

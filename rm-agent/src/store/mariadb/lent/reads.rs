@@ -7,7 +7,10 @@ use crate::{
     at::access::Names,
     store::{
         mariadb::{AtPool, undone::snapshot_after},
-        reads::{Basis, Snapshot, sources::Source},
+        reads::{
+            Basis, Snapshot,
+            sources::{Locks, Source},
+        },
     },
 };
 
@@ -49,7 +52,7 @@ impl Loan {
             basis.sources.add(Source {
                 names: Names::everything(),
                 snapshot: basis.snapshot.clone(),
-                is_locked: false,
+                locks: Locks::None,
             });
             self.reads = EarlyReads(Some((xid, basis)));
         }

@@ -130,7 +130,10 @@ async fn read_is_checked_from_the_statement_that_opened_the_read_view() {
 async fn undone_insert_is_noticed_by_its_unique_value() {
     let f = Fixture::new(TABLES).await;
     let insert = "INSERT INTO setting (name, value) VALUES ('visits', 5)";
-    read_undone(&f, &f.pool, 2, insert).await;
+    f.branch(xid(1), &[insert]).await.expect("writes");
+    let read = run(&f.pool, "SELECT value FROM setting");
+    inside(xid(2), read).await.expect("reads");
+    undo(&f, 1).await;
     let upsert = "INSERT INTO setting (name, value) VALUES ('Visits', 6) \
                   ON DUPLICATE KEY UPDATE value = VALUES(value)";
     assert_stale(f.branch(xid(2), &[upsert]).await, 1);

@@ -33,7 +33,7 @@ use crate::{
             connection::XaSession,
             undone, xa,
         },
-        reads::Check,
+        reads::Snapshot,
         tables::own_tables::hex,
         transaction::{lock_check::LockCheck, outcome::Outcome, turns::changed_keys},
         xa::name::of_branch,
@@ -94,7 +94,7 @@ impl<'a> Local<'a> {
                 self.collect(false),
                 request("COMMIT"),
             ];
-            match connection.ask(&commit).await {
+            match self.ask_under_locks(connection, &commit).await {
                 Err(error) if sql_state(&error).as_deref() == Some(UNANNOUNCED) => {
                     inspect.insert(0, request("ROLLBACK TO accede"));
                 }
@@ -144,13 +144,33 @@ impl<'a> Local<'a> {
             .await
     }
 
+    /// Also takes the snapshot up to which the transaction's locking reads have held their rows, unless the
+    /// transaction has failed.
+    async fn ask_under_locks(
+        &mut self,
+        connection: &mut impl Connection,
+        requests: &[Request],
+    ) -> Result<Rows, sqlx::Error> {
+        let is_wanted = self.branch.xid.is_some() && self.open.has_locked_reads();
+        if !is_wanted || requests[0].0.starts_with("ROLLBACK") {
+            return connection.ask(requests).await;
+        }
+        let requests = [&[request(undone::SNAPSHOT)], requests].concat();
+        let mut rows = connection.ask(&requests).await?.into_iter();
+        self.open.before_commit = rows.next().and_then(|row| Snapshot::parse(&row.concat()));
+        Ok(rows.collect())
+    }
+
     /// Collects the changes. Returns the client's role, and the capture's rows.
     async fn inspect(
         &mut self,
         connection: &mut impl Connection,
         requests: &[Request],
     ) -> Result<(String, Rows), Error> {
-        let mut rows = connection.ask(requests).await.map_err(committing)?;
+        let mut rows = self
+            .ask_under_locks(connection, requests)
+            .await
+            .map_err(committing)?;
         let mut last_column = || rows.iter_mut().filter_map(Vec::pop).last();
         let (age, role) = (last_column(), last_column());
         self.branch.begun = age.as_deref().map(began).transpose()?;
@@ -232,35 +252,39 @@ impl<'a> Local<'a> {
         };
         let (joined, mut outcome) = unless_canceled(&mut self.canceled, register).await?;
         let left = self.branch.left(joined.sent, joined.registered.give_up);
-        let insert = format!(
-            "{}, {schema}.{}($6, $7, $8), accede_capture.release()",
-            insert_undo_record(&format!("{schema}.undo_log")),
-            undone::CHECK
-        );
-        let values = [
+        let insert = insert_undo_record(&format!("{schema}.undo_log"));
+        let values = vec![
             xid.as_u64().to_string(),
             joined.registered.branch.to_string(),
             format!("\\x{}", hex(&record)),
             format!("{} ms", left.as_millis()),
             keys,
         ];
-        let requests = |first: Option<&str>, check: Option<&Check>| {
-            let check = check.map_or(["0", "{}", "{}"].map(String::from), undone::arguments);
-            let insert = (insert.clone(), [&values[..], &check].concat());
-            let insert = roles::as_login(insert, role, schema);
-            let all = first.map(request).into_iter().chain(insert);
-            Vec::from_iter(all.chain([request("COMMIT")]))
-        };
-        let check = self.branch.own.check.as_ref();
+        let insert = (format!("{insert}, accede_capture.release()"), values);
+        let mut commit = roles::as_login(insert, role, schema);
+        commit.push(request("COMMIT"));
+        // The insert stays outside the savepoint, so that its row has the transaction's own id.
+        let check = self.branch.own.check.iter().flat_map(|check| {
+            let sql = format!(
+                "SELECT WHERE {schema}.{}($1, $2, $3)::text IS NULL",
+                undone::CHECK
+            );
+            let check = roles::as_login((sql, undone::arguments(check).into()), role, schema);
+            [
+                vec![request("SAVEPOINT accede")],
+                check,
+                vec![request("RELEASE accede")],
+            ]
+            .concat()
+        });
+        let requests = Vec::from_iter(check.chain(commit.clone()));
         outcome.sent = true;
-        let first = requests(check.and(Some("SAVEPOINT accede")), check);
-        let mut answer = connection.ask(&first).await;
+        let mut answer = connection.ask(&requests).await;
         if let Err(error) = &answer
             && self.branch.is_cleared(pool, error).await
         {
-            answer = connection
-                .ask(&requests(Some("ROLLBACK TO accede"), None))
-                .await;
+            let recover = ["ROLLBACK TO accede", "RELEASE accede"].map(request);
+            answer = connection.ask(&[&recover[..], &commit].concat()).await;
         }
         conclude(connection, xid, answer, outcome).await?;
         self.branch.turns.keep();

@@ -10,14 +10,16 @@ use super::{Local, Proxied};
 use crate::{
     at::{
         access::{Access, Locking, Names, Syntax},
-        named::keys::Parameter,
+        lock_key::hash,
+        named::keys::{Keys, Parameter},
+        postgres::timeouts::{Timeouts, is_local_setting},
         table::Table,
     },
     clock, limits,
     store::{
         reads::{
             Basis, Snapshot,
-            sources::{Source, Sources},
+            sources::{Locks, Source, Sources},
         },
         transaction::turns::{LocalTurns, Upcoming},
     },
@@ -39,7 +41,7 @@ pub struct Sent<'a> {
 pub enum Start {
     /// At once.
     Now,
-    /// At once, but after a new snapshot, because a row that it names may have been undone.
+    /// At once, but after a new snapshot, because a table that it names has been undone since the last.
     AfterSnapshot,
     /// After [`Tracker::wait`], and a new snapshot.
     AfterWait,
@@ -47,31 +49,73 @@ pub enum Start {
 
 /// The record of one connection's open transaction.
 #[derive(Debug, Default)]
-pub struct Tracker(Mutex<Open>);
+pub struct Tracker {
+    open: Mutex<Open>,
+    /// Those of the session.
+    timeouts: Mutex<Timeouts>,
+}
 
 #[derive(Debug, Default)]
 pub(super) struct Open {
     xid: Option<Xid>,
     turns: LocalTurns,
+    session_timeouts: Timeouts,
     /// Only its sources and snapshots are used. `renewed` is `None` while a snapshot is under way.
     basis: Basis,
     /// When the latest snapshot arrived.
     renewed_at: Option<Instant>,
-    /// The statements that have returned rows which they locked, with the keys of those that they have
-    /// not written themselves. Such a value is decided once the branch has committed a change to its row.
-    locked: Vec<(Source, Vec<Vec<u8>>)>,
+    locked: Vec<Locked>,
+    /// A snapshot from just before the commit, if there are `locked` reads.
+    pub(super) before_commit: Option<Snapshot>,
     /// The text and the values of a statement that waits for the definition of its table.
     deferred: Option<(String, Option<Vec<u8>>)>,
 }
 
+/// A statement that has returned rows which it locked.
+#[derive(Debug)]
+struct Locked {
+    source: Source,
+    /// The keys of those that the transaction has not written. A value is decided once the branch has
+    /// committed a write to its row.
+    unwritten: Keys,
+}
+
 impl Tracker {
+    /// Starts with the parameters of the client's startup message.
+    #[must_use]
+    pub fn new(startup: &[u8]) -> Self {
+        let tracker = Self::default();
+        tracker
+            .timeouts
+            .lock()
+            .note(&String::from_utf8_lossy(startup));
+        tracker
+    }
+
+    /// Notes a statement that may set a timeout.
+    pub fn note_setting(&self, sql: &str) {
+        let Some(is_local) = is_local_setting(sql) else {
+            return;
+        };
+        self.open.lock().turns.timeouts.note(sql);
+        if !is_local {
+            self.timeouts.lock().note(sql);
+        }
+    }
+
+    /// Notes that the last statement has inserted no row.
+    pub fn note_nothing_inserted(&self) {
+        self.open.lock().turns.note_no_rows();
+    }
+
     /// Precedes each statement that may read or write rows.
     pub fn before(&self, proxied: &Proxied, sent: Sent<'_>) -> Start {
         let access = proxied.access(sent);
-        let mut open = self.0.lock();
+        let mut open = self.open.lock();
         if std::mem::replace(&mut open.xid, sent.xid) != sent.xid {
             open.basis.shared_sources = 0;
         }
+        open.session_timeouts = *self.timeouts.lock();
         let name = access.table.as_ref();
         let name = name.filter(|_| proxied.pool.wants_keys(sent.xid, &access));
         match name.map_or(Some(None), |name| proxied.tables.get(name)) {
@@ -87,7 +131,7 @@ impl Tracker {
     /// Waits until the last statement may run. Dropping the future gives back all turns.
     pub async fn wait(&self, proxied: &Proxied) {
         let (xid, deferred) = {
-            let mut open = self.0.lock();
+            let mut open = self.open.lock();
             (open.xid, open.deferred.take())
         };
         if let Some((sql, values)) = &deferred {
@@ -98,11 +142,11 @@ impl Tracker {
                 Some(name) => proxied.look_up(name).await,
                 None => None,
             };
-            (self.0.lock()).note(proxied, (sent, &access), table.as_deref());
+            (self.open.lock()).note(proxied, (sent, &access), table.as_deref());
         }
-        let mut turns = std::mem::take(&mut self.0.lock().turns);
+        let mut turns = std::mem::take(&mut self.open.lock().turns);
         turns.wait().await;
-        self.0.lock().turns = turns;
+        self.open.lock().turns = turns;
     }
 
     /// Notes the snapshot that a join has returned. It precedes the statements that lack one.
@@ -112,9 +156,9 @@ impl Tracker {
             locked,
             renewed_at,
             ..
-        } = &mut *self.0.lock();
+        } = &mut *self.open.lock();
         (basis.renewed, *renewed_at) = (Snapshot::parse(snapshot), Some(clock::now()));
-        let locked = locked.iter_mut().map(|(source, _)| source);
+        let locked = locked.iter_mut().map(|it| &mut it.source);
         for source in basis.sources.0.iter_mut().chain(locked) {
             source.snapshot = source.snapshot.take().or_else(|| basis.renewed.clone());
         }
@@ -126,18 +170,18 @@ impl Tracker {
         if let Some(snapshot) = Snapshot::parse(snapshot) {
             let reads = proxied.pool.first_reads();
             reads.note(xid, snapshot);
-            reads.share(Some(xid), &mut self.0.lock().basis);
+            reads.share(Some(xid), &mut self.open.lock().basis);
         }
     }
 
     /// Notes a rollback to a savepoint, which may release locks and discard writes.
     pub fn note_unlocked(&self) {
-        self.0.lock().unlock(&BTreeSet::new(), false);
+        self.open.lock().unlock(None);
     }
 
     /// Follows the end of a transaction that [`Local::track`] has not taken over.
     pub fn end(&self, proxied: &Proxied) {
-        std::mem::take(&mut *self.0.lock()).end(proxied, None);
+        std::mem::take(&mut *self.open.lock()).end(proxied, None);
     }
 }
 
@@ -156,13 +200,13 @@ impl Open {
             access,
             keys: keys.as_ref(),
             has_child: false,
-            wait_limit: pool.lock_wait().saturating_sub(limits::LOCK_WAIT_MARGIN),
+            wait_limit: (self.session_timeouts)
+                .cap(pool.lock_wait().saturating_sub(limits::LOCK_WAIT_MARGIN)),
         };
-        let turns = pool.registrar().turns().filter(|_| keys.is_some());
-        let rollback = turns.zip(self.renewed_at);
+        let undo = pool.last_undo(access).zip(self.renewed_at);
         let start = match self.turns.request(pool, &upcoming) {
             true => Start::AfterWait,
-            false if rollback.is_some_and(|(it, since)| it.has_seen_rollback(since)) => {
+            false if undo.is_some_and(|(undone, renewed)| undone >= renewed) => {
                 Start::AfterSnapshot
             }
             false => Start::Now,
@@ -173,56 +217,77 @@ impl Open {
             self.basis.renewed = None;
         }
 
-        let locked = match (access.locking, keys) {
-            _ if !access.is_simple || self.locked.len() >= limits::MAX_SOURCES => None,
-            (Locking::Read, keys) => keys.map(|keys| keys.rows),
-            _ => access.has_returning.then(Vec::new),
-        };
-        let source = |names, is_locked| Source {
-            names,
-            snapshot: self.basis.renewed.clone(),
-            is_locked,
-        };
-        let own_table = || Names::of(access.table.iter().map(|it| it.name.as_str().into()));
-        let names = match &locked {
-            Some(_) if access.locking == Locking::Read => &access.calls,
-            _ => &access.reads,
-        };
-        self.basis.sources.add(source(names.clone(), false));
-        match locked {
-            Some(keys) => {
-                let is_known = |(known, _): &(Source, _)| known.names == own_table();
-                if !keys.is_empty() || !self.locked.iter().any(is_known) {
-                    self.locked.push((source(own_table(), true), keys));
-                }
-            }
-            None if access.has_returning => self.basis.sources.add(source(own_table(), false)),
-            None => {}
-        }
+        self.note_reads(access, keys);
         start
     }
 
-    /// Makes plain reads of the locking ones, except those whose rows have all been `committed`.
-    fn unlock(&mut self, committed: &BTreeSet<Vec<u8>>, has_committed: bool) {
-        for (source, keys) in self.locked.drain(..) {
-            if !has_committed || !keys.iter().all(|key| committed.contains(key)) {
-                let is_locked = false;
-                self.basis.sources.add(Source {
-                    is_locked,
-                    ..source
-                });
+    fn note_reads(&mut self, access: &Access, keys: Option<Keys>) {
+        if let Some(keys) = keys
+            .as_ref()
+            .filter(|_| access.is_simple && access.locking == Locking::Write)
+        {
+            for locked in &mut self.locked {
+                locked.unwritten.rows.retain(|key| !keys.rows.contains(key));
             }
+        }
+        let unwritten = match access.locking {
+            _ if !access.is_simple || self.locked.len() >= limits::MAX_SOURCES => None,
+            Locking::Read => keys,
+            _ => access.has_returning.then(Keys::default),
+        };
+        let source = |names, locks| Source {
+            names,
+            snapshot: self.basis.renewed.clone(),
+            locks,
+        };
+        let own_table = || Names::of(access.table.iter().map(|it| it.name.as_str().into()));
+        let names = match &unwritten {
+            Some(_) if access.locking == Locking::Read => &access.calls,
+            _ => &access.reads,
+        };
+        self.basis.sources.add(source(names.clone(), Locks::None));
+        match unwritten {
+            Some(unwritten) => {
+                let is_known = |known: &Locked| known.source.names == own_table();
+                if !unwritten.rows.is_empty() || !self.locked.iter().any(is_known) {
+                    let source = source(own_table(), Locks::Held);
+                    self.locked.push(Locked { source, unwritten });
+                }
+            }
+            None if access.has_returning => {
+                self.basis.sources.add(source(own_table(), Locks::None))
+            }
+            None => {}
         }
     }
 
-    /// `committed` has the keys of the changed rows, if the transaction has committed.
+    /// Follows the release of the locks. `committed` has the keys of the changed rows, if the transaction
+    /// has committed.
+    fn unlock(&mut self, committed: Option<&BTreeSet<Vec<u8>>>) {
+        for Locked {
+            mut source,
+            unwritten,
+        } in self.locked.drain(..)
+        {
+            if committed.is_some_and(|it| unwritten.rows.iter().all(|key| it.contains(key))) {
+                continue;
+            }
+            let are_primary = unwritten.are_exact && unwritten.index.is_empty();
+            let keys = are_primary.then(|| unwritten.rows.iter().map(|key| hash(key)).collect());
+            let until = self.before_commit.clone().filter(|_| committed.is_some());
+            source.locks = until.map_or(Locks::None, |until| Locks::HeldUntil(until, keys));
+            self.basis.sources.add(source);
+        }
+    }
+
     fn end(mut self, proxied: &Proxied, committed: Option<&BTreeSet<Vec<u8>>>) {
-        self.unlock(committed.unwrap_or(&BTreeSet::new()), committed.is_some());
+        self.unlock(committed);
         proxied.pool.first_reads().share(self.xid, &mut self.basis);
     }
 
+    /// Whether it has locked and read a row without writing it.
     pub(super) fn has_locked_reads(&self) -> bool {
-        self.locked.iter().any(|(_, keys)| !keys.is_empty())
+        self.locked.iter().any(|it| !it.unwritten.rows.is_empty())
     }
 }
 
@@ -248,9 +313,9 @@ impl Proxied {
 impl Local<'_> {
     /// Takes over the record of a transaction that is about to commit. Call [`end`](Self::end) afterward.
     pub fn track(&mut self, tracker: &Tracker) {
-        self.open = std::mem::take(&mut *tracker.0.lock());
+        self.open = std::mem::take(&mut *tracker.open.lock());
         let (open, branch) = (&mut self.open, &mut self.branch);
-        let locked = open.locked.iter().map(|(source, _)| source);
+        let locked = open.locked.iter().map(|it| &it.source);
         let sources = open.basis.sources.0.iter().chain(locked);
         branch.basis.sources = Sources(sources.cloned().collect());
         branch.basis.spans_wait = open.basis.spans_wait;

@@ -233,7 +233,16 @@ async fn write_is_refused_only_if_an_earlier_read_could_have_seen_the_undone_tra
     let f = Fixture::new(&[]).await?;
     let view = "CREATE VIEW counts AS SELECT count FROM stock";
     f.direct().await?.run(view).await?;
-    for (table, is_refused) in [("part", false), ("stock", true), ("counts", true)] {
+    for (table, is_refused) in [
+        ("part", false),
+        ("(SELECT 1 AS stock FROM DUAL) x", false),
+        ("stock", true),
+        ("counts", true),
+        (
+            "part WHERE id = 1 AND 0 < (SELECT min(count) FROM stock) FOR UPDATE",
+            true,
+        ),
+    ] {
         let (holder, reader) = (f.undecided().await?, f.begin().await?);
         let mut client = f.client_in(reader).await?;
         client.run(&format!("SELECT * FROM {table}")).await?;
@@ -265,5 +274,17 @@ async fn wait_for_a_turn_survives_the_owners_rollback_and_ends_with_kill_query()
         assert_eq!(client.finish().await?.rows, [b"\x03100"]);
         client.run("COMMIT").await?;
     }
+    Ok(())
+}
+
+#[tokio::test]
+async fn locking_read_of_a_parent_does_not_wait_for_its_undecided_child() -> Result<()> {
+    let f = Fixture::new(&[]).await?;
+    let child = "CREATE TABLE sale (id int PRIMARY KEY, product int, FOREIGN KEY (product) REFERENCES stock (product))";
+    f.direct().await?.run(child).await?;
+    let mut seller = f.client_in(f.begin().await?).await?;
+    seller.run("INSERT INTO sale VALUES (1, 1)").await?;
+    let mut client = f.client_in(f.begin().await?).await?;
+    assert_eq!(client.value(&format!("{LOCK} NOWAIT")).await?, "100");
     Ok(())
 }
