@@ -3,6 +3,7 @@
 #![allow(unreachable_pub, reason = "SeaORM's macros need public entities")]
 
 mod model;
+mod rush;
 mod statements;
 
 use accede_rm_agent::message::Message;

@@ -134,13 +134,13 @@ impl Dialect for Postgres {
         matches!(plan, Plan::Read | Plan::Command)
     }
 
-    fn table_for_turns<'p>(connection: &mut AtConnection, plan: &'p Plan) -> Option<&'p Table> {
+    fn table_for_turns<'p>(_: &mut AtConnection, mut plan: &'p Plan) -> Option<&'p Table> {
+        while let Plan::Captured(inner) | Plan::Counted(inner, _) = plan {
+            plan = inner;
+        }
         match plan {
             Plan::Locking { tables, .. } => tables.first().map(Arc::as_ref),
             Plan::Write(write) if !write.adds_only => Some(&write.table),
-            Plan::Captured(plan) | Plan::Counted(plan, _) => {
-                Self::table_for_turns(connection, plan)
-            }
             _ => None,
         }
     }

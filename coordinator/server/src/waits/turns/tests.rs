@@ -136,7 +136,7 @@ fn first_waiter_awaits_the_row_locks_owner_but_not_its_successor() {
     leader.world.owners.insert(row(0), xid(1));
     let waiter = leader.take(2, 0);
     leader.review_after(1);
-    assert_eq!(leader.granted(), []);
+    assert!(leader.granted().is_empty());
     leader.world.owners.insert(row(0), xid(3));
     leader.review_after(1);
     assert_eq!(leader.granted(), [waiter]);
@@ -163,7 +163,7 @@ fn only_the_waiters_in_a_cycle_go_ahead() {
     let (_bystander, in_cycle) = (leader.take(4, 0), leader.take(3, 0));
     let waits_for_turn = leader.take(1, 1);
     leader.review_after(1);
-    assert_eq!(leader.granted(), []);
+    assert!(leader.granted().is_empty());
     leader.world.lock_waits.insert(xid(2), xid(3));
     leader.review_after(1);
     let mut granted = leader.granted();
