@@ -42,6 +42,8 @@ struct Ticket {
     request: TakeTurn,
     /// Its local transaction has committed, so only the coordinator ends it.
     is_kept: bool,
+    /// The [`id`]s of its row and its table, and of those that its transaction has inserted.
+    places: Vec<(u64, u64)>,
 }
 
 impl Ticket {
@@ -136,10 +138,8 @@ impl Turns {
             Event::Proceed(ticket) => drop(state.waiters.remove(&ticket)),
             Event::Ended(ended) => {
                 let removed = state.remove(ended.ticket).filter(|_| ended.is_rolled_back);
-                let table = removed.map(|it| id(&it.request.resource, &it.request.table));
-                state
-                    .rollbacks
-                    .extend(table.map(|table| (table, clock::now())));
+                let places = removed.into_iter().flat_map(|ticket| ticket.places);
+                (state.rollbacks).extend(places.map(|(_, table)| (table, clock::now())));
             }
             Event::Busy(busy) => {
                 let now = clock::now();
@@ -201,11 +201,17 @@ impl Turns {
         }
         let (waiter, granted) = (request.wait_limit_ms > 0).then(oneshot::channel).unzip();
         state.send(Body::Take(request.clone()));
-        state.rows.entry(row).or_default().push(ticket);
-        *state.tables.entry(table).or_default() += 1;
         state.waiters.extend(waiter.map(|waiter| (ticket, waiter)));
-        let is_kept = false;
-        state.tickets.insert(ticket, Ticket { request, is_kept });
+        let (is_kept, places) = (false, Vec::new());
+        state.tickets.insert(
+            ticket,
+            Ticket {
+                request,
+                is_kept,
+                places,
+            },
+        );
+        state.place(ticket, (row, table));
         Some((ticket, granted))
     }
 
@@ -237,6 +243,27 @@ impl Turns {
             state.give_back(ticket);
         } else if let Some(kept) = state.tickets.get_mut(&ticket) {
             kept.is_kept = true;
+        }
+    }
+
+    /// Notes the rows that a branch has inserted, each with its table, so that a writer of one of them waits
+    /// for the coordinator's response. One turn is enough to learn when they are decided.
+    pub(crate) fn note_inserted(&self, xid: Xid, resource: &str, rows: &[(String, Vec<u8>)]) {
+        let Some(((table, row), others)) = rows.split_first() else {
+            return;
+        };
+        let request = TakeTurn {
+            xid: xid.as_u64(),
+            resource: resource.to_owned(),
+            table: table.clone(),
+            row: row.clone().into(),
+            ..TakeTurn::default()
+        };
+        if let Some((ticket, _)) = self.take(request) {
+            let mut state = self.0.lock();
+            for (table, row) in others {
+                state.place(ticket, (id(resource, row), id(resource, table)));
+            }
         }
     }
 
@@ -299,6 +326,14 @@ impl State {
         }
     }
 
+    fn place(&mut self, ticket: u64, (row, table): (u64, u64)) {
+        if let Some(known) = self.tickets.get_mut(&ticket) {
+            known.places.push((row, table));
+            self.rows.entry(row).or_default().push(ticket);
+            *self.tables.entry(table).or_default() += 1;
+        }
+    }
+
     fn give_back(&mut self, ticket: u64) {
         if self.remove(ticket).is_some() {
             self.send(Body::GiveBack(ticket));
@@ -308,18 +343,18 @@ impl State {
     fn remove(&mut self, ticket: u64) -> Option<Ticket> {
         let removed = self.tickets.remove(&ticket)?;
         self.waiters.remove(&ticket);
-        let request = &removed.request;
-        if let Entry::Occupied(mut row) = self.rows.entry(id(&request.resource, &request.row)) {
-            row.get_mut().retain(|other| *other != ticket);
-            if row.get().is_empty() {
-                row.remove();
+        for &(row, table) in &removed.places {
+            if let Entry::Occupied(mut row) = self.rows.entry(row) {
+                row.get_mut().retain(|other| *other != ticket);
+                if row.get().is_empty() {
+                    row.remove();
+                }
             }
-        }
-        if let Entry::Occupied(mut count) = self.tables.entry(id(&request.resource, &request.table))
-        {
-            *count.get_mut() -= 1;
-            if *count.get() == 0 {
-                count.remove();
+            if let Entry::Occupied(mut count) = self.tables.entry(table) {
+                *count.get_mut() -= 1;
+                if *count.get() == 0 {
+                    count.remove();
+                }
             }
         }
         Some(removed)

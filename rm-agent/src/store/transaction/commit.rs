@@ -89,7 +89,7 @@ impl<DB: Dialect> AtConnection<DB> {
         match (branch.xid, record) {
             (Some(xid), Some(record)) => {
                 self.commit_branch(xid, branch, locks, record).await?;
-                branch.turns.keep();
+                branch.turns.keep(&self.pool, xid);
                 self.writes.note_registered();
                 Ok(())
             }

@@ -21,7 +21,7 @@ use super::{AtConnection, statement::Statement};
 use crate::{
     at::{
         access::{Access, Locking, Names, Syntax},
-        lock_key::named_keys,
+        lock_key::{named_keys, primary_key},
         named::keys::{Keys, Parameter},
         postgres::timeouts::{Timeouts, is_local_setting},
         table::Table,
@@ -68,6 +68,8 @@ pub(in crate::store) struct LocalTurns {
     /// The index by which it first locked rows of each table, or `None` once it has locked unknown ones.
     indexes: HashMap<String, Option<Arc<str>>>,
     locks: LocalLocks,
+    /// The tables and keys of the first rows that it has inserted without a turn.
+    inserted: Vec<(String, Vec<u8>)>,
     /// Where the rows of the last statement begin in `rows`, if that is an upsert.
     upserted: Option<usize>,
     /// Those that the local transaction has set.
@@ -250,6 +252,13 @@ impl LocalTurns {
 
     /// Notes which rows the local transaction is about to commit.
     pub(in crate::store) fn note_changes(&mut self, changes: &Changes) {
+        let inserted = changes.rows().into_iter().flat_map(|(table, rows)| {
+            let new = rows.into_iter().filter(|row| row.before.is_none());
+            let keys = new.filter_map(|row| Some(primary_key(table, row.after.as_ref()?)));
+            keys.map(|key| (table.name.to_lowercase(), key))
+        });
+        let inserted = inserted.filter(|(_, key)| self.rows.iter().all(|row| row.key != *key));
+        self.inserted = inserted.take(limits::MAX_TURNS).collect();
         if self.rows.is_empty() {
             return;
         }
@@ -266,7 +275,10 @@ impl LocalTurns {
     ///
     /// A row that it has only locked before those may guard them. If the next writer locked that row and
     /// then waited for one of the others, the owner could not return. So its turn lasts a little longer.
-    pub(in crate::store) fn keep(&mut self) {
+    pub(in crate::store) fn keep<DB: Dialect>(&mut self, pool: &AtPool<DB>, xid: Xid) {
+        if let Some(turns) = pool.registrar().turns() {
+            turns.note_inserted(xid, pool.resource(), &self.inserted);
+        }
         let (Some(turns), Some(last)) = (
             &self.turns,
             self.rows.iter().rposition(|row| row.is_changed),

@@ -195,3 +195,32 @@ async fn owner_returns_to_a_row_that_only_guards_the_one_that_it_changes() -> Re
     }
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn writer_waits_for_its_turn_at_a_row_whose_insert_is_undecided() -> Result<()> {
+    let f = Fixture::new().await?;
+    let routes = Routes::new(&f).await?;
+    // A collision makes its table busy, so each route has another.
+    let cases = [
+        (
+            "INSERT INTO stock VALUES (20, 0), (21, 0)",
+            "UPDATE stock SET count = 1 WHERE product = 21",
+        ),
+        (
+            "INSERT INTO event VALUES (20, 1)",
+            "DELETE FROM event WHERE id = 20 AND month = 1",
+        ),
+    ];
+    for (route, (insert, write)) in routes.both.iter().zip(cases) {
+        let (owner, waiter) = (f.begin().await?, f.begin().await?);
+        route.run(owner, insert).await?;
+        let undo = async {
+            f.until_queued(waiter, 1).await?;
+            f.roll_back(owner).await
+        };
+        let (written, undone) = tokio::join!(route.run(waiter, write), undo);
+        undone?;
+        assert_eq!(written?.rows, 0, "{route:?}");
+    }
+    Ok(())
+}

@@ -287,7 +287,7 @@ impl<'a> Local<'a> {
             answer = connection.ask(&[&recover[..], &commit].concat()).await;
         }
         conclude(connection, xid, answer, outcome).await?;
-        self.branch.turns.keep();
+        self.branch.turns.keep(pool, xid);
         if self.branch.publishes {
             pool.written().notify_one();
         }
