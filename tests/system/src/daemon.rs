@@ -112,6 +112,15 @@ impl Daemon {
         Self::spawn(data_dir, port)?.serving(START).await
     }
 
+    /// Starts a daemon without queues at rows, so that writers meet the checks behind those.
+    ///
+    /// # Errors
+    /// As [`Daemon::start`].
+    pub async fn without_queues(data_dir: &Path) -> anyhow::Result<Self> {
+        let daemon = Self::spawn_as(binary(), data_dir, free_port(), &["--wait-first=false"])?;
+        daemon.serving(START).await
+    }
+
     /// Waits until the daemon serves as the leader.
     ///
     /// # Errors

@@ -122,12 +122,11 @@ impl Processes {
         Self::around(home, coordinator).await
     }
 
-    /// Starts a coordinator without queues at rows, so that writers meet the checks behind those.
+    /// See [`Daemon::without_queues`].
     pub(crate) async fn without_queues() -> Result<Self> {
-        let (home, flags) = (TempDir::new()?, ["--wait-first=false"]);
-        let coordinator =
-            Daemon::spawn_as(binary(), &home.path().join("data"), free_port(), &flags)?;
-        Self::around(home, coordinator.serving(SOON).await?).await
+        let home = TempDir::new()?;
+        let coordinator = Daemon::without_queues(&home.path().join("data")).await?;
+        Self::around(home, coordinator).await
     }
 
     pub(crate) async fn around(home: TempDir, coordinator: Daemon) -> Result<Self> {

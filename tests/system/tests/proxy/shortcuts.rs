@@ -349,7 +349,7 @@ async fn checks_read_no_records_that_were_undone_earlier() -> Result<()> {
 
 #[tokio::test]
 async fn long_snapshot_does_not_slow_ordinary_writes_down() -> Result<()> {
-    let f = Fixture::new().await?;
+    let f = Fixture::without_queues().await?;
     let proxy = f.proxy(PATIENT).await?;
     let (mut direct, mut dump) = (f.client().await?, f.client().await?);
     // A branch from before the snapshot stays open, and another commits only after the checkpoint.

@@ -322,7 +322,7 @@ async fn write_that_missed_an_undecided_row_is_detected_despite_a_later_error_or
 #[tokio::test]
 async fn statement_with_unknown_rows_waits_for_the_writers_of_its_table() -> Result<()> {
     const UNKNOWN: &str = "UPDATE stock SET count = length(trim(both from 'a')) WHERE product";
-    let f = Fixture::new().await?;
+    let f = Fixture::without_queues().await?;
     let proxy = f.proxy(&["--lock-wait", "1m"]).await?;
     let single = format!("{UNKNOWN} = 1");
     for (sql, commits) in [

@@ -135,14 +135,16 @@ async fn step_completes_while_waiting_branches_hold_the_whole_pool() -> anyhow::
             .begin(Options::new("other").timeout(SOON))
             .await?;
         let mut branch = pool.begin_in(other.xid()).await?;
-        take(&mut branch, product).await?;
-        let waiting = tokio::spawn(branch.commit());
+        let waiting = tokio::spawn(async move {
+            take(&mut branch, product).await?;
+            branch.commit().await
+        });
         let get = GetTransactionRequest {
             xid: other.xid().as_u64(),
         };
-        eventually("the branch waits for the row lock", SOON, async || {
+        eventually("the branch waits for its turn", SOON, async || {
             let detail = operator.clone().get_transaction(get).await.ok()?;
-            (!detail.into_inner().waiting.is_empty()).then_some(())
+            (!detail.into_inner().database_waits?.waits.is_empty()).then_some(())
         })
         .await?;
         others.push((other, waiting));

@@ -1,4 +1,5 @@
-//! A fixture with a real daemon, PostgreSQL, an agent, and a table of two products.
+//! A fixture with a real daemon, PostgreSQL, an agent, and a table of two products. The daemon has no
+//! queues at rows, because these tests are about what holds without a turn.
 
 use std::time::Duration;
 
@@ -8,10 +9,7 @@ use accede_proto::{
 };
 use accede_rm_agent::{AtPool, AtPoolBuilder, RmAgent, schema};
 use accede_test_servers::postgres;
-use accede_tests::{
-    daemon::{Daemon, free_port},
-    eventually,
-};
+use accede_tests::{daemon::Daemon, eventually};
 use accede_tm_client::TransactionClient;
 
 /// The resource name of the database.
@@ -36,7 +34,7 @@ impl Fixture {
         configure: impl FnOnce(AtPoolBuilder) -> AtPoolBuilder,
     ) -> anyhow::Result<Self> {
         let folder = tempfile::tempdir()?;
-        let daemon = Daemon::start(&folder.path().join("data"), free_port()).await?;
+        let daemon = Daemon::without_queues(&folder.path().join("data")).await?;
         let postgres = postgres::Postgres::start();
         let database = postgres.url("postgres");
         schema::create(&database).await?;
