@@ -24,7 +24,7 @@ pub(super) const FILLERS: [&str; 7] = [
 ];
 
 impl Text<'_> {
-    /// The indexes of the unqualified names. A function in the place of a table is among them.
+    /// The indexes of the unqualified names. They include those of table functions.
     pub(super) fn table_places(&self) -> Vec<usize> {
         let (mut places, mut outer) = (Vec::new(), Vec::new());
         let (mut level, mut expects_table) = (Level::default(), false);

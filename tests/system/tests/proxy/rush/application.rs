@@ -10,7 +10,7 @@ pub(super) type Row = (&'static str, i32);
 
 #[derive(Debug)]
 pub(super) struct Statement {
-    /// It has `?` in the place of the parameter.
+    /// Its placeholder is `?`.
     pub(super) sql: String,
     pub(super) parameter: Option<i32>,
 }

@@ -1,4 +1,4 @@
-//! Stands in front of a coordinator, and replaces its queues with seeded dice.
+//! A proxy for a coordinator that answers requests for turns at random, from a seed.
 
 use std::{pin::Pin, sync::Arc, time::Duration};
 
