@@ -1,6 +1,6 @@
 //! Writers wait for their turn at a row before they lock it, through the proxy and with the library.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use accede_proto::v1::{GetStatusRequest, Status, operator_client::OperatorClient};
 use anyhow::{Context as _, Result};
@@ -184,7 +184,7 @@ async fn owner_returns_to_a_row_that_only_guards_the_one_that_it_changes() -> Re
     };
     for route in &routes.both {
         let (owner, waiter) = (f.begin().await?, f.begin().await?);
-        let began = Instant::now();
+        let began = accede_tests::clock::now();
         guarded(route, owner).await?;
         let returning = async {
             f.until_queued(waiter, 1).await?;
@@ -193,7 +193,10 @@ async fn owner_returns_to_a_row_that_only_guards_the_one_that_it_changes() -> Re
         };
         if let Err(error) = tokio::try_join!(guarded(route, waiter), returning) {
             // The turn at such a row lasts two seconds, which an overloaded machine can exceed.
-            anyhow::ensure!(began.elapsed() >= Duration::from_secs(2), "{error:#}");
+            anyhow::ensure!(
+                accede_tests::clock::now() - began >= Duration::from_secs(2),
+                "{error:#}"
+            );
             return Ok(());
         }
         f.roll_back(waiter).await?;
