@@ -59,10 +59,11 @@ async fn xa_branch_does_not_build_on_an_at_change_that_is_undone() -> anyhow::Re
         number.ok()
     };
     let undo = async {
-        let waits = "SELECT count(*) FROM pg_stat_activity \
-                     WHERE datname = current_database() AND state = 'idle in transaction'";
-        eventually("the second waits for the row lock", SOON, async || {
-            (number(waits).await? == 1).then_some(())
+        // The row's `xmax` names the transaction that has overwritten it and not yet committed.
+        let overwritten = "SELECT count(*) FROM stock \
+                           JOIN pg_stat_activity ON backend_xid = stock.xmax";
+        eventually("the second has written the row", SOON, async || {
+            (number(overwritten).await? == 1).then_some(())
         })
         .await?;
         first.roll_back("changed my mind").await?;
