@@ -9,13 +9,16 @@ use crate::{global_lock, safety};
 /// How a local transaction relates to global transactions, as determined when it begins.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Kind {
-    /// An ordinary transaction, whose statements run unmodified.
+    /// A transaction whose statements run unmodified, and wait for no global transaction.
     Plain,
     /// A read-only transaction: no global transaction is active, and the pool requires one for
     /// writes.
     ReadOnly,
-    /// A transaction outside any global transaction that checks row locks before it commits. Holds
-    /// its lock timeout, or `None` for the pool's.
+    /// Work in `local`, or in a request without an XID. It runs as with sqlx, but waits for the rows
+    /// that a global transaction may still undo.
+    Ordinary,
+    /// A transaction in a `global_lock` scope. It has the limits of a branch, and always checks its
+    /// row locks at the coordinator. Holds its lock timeout, or `None` for the pool's.
     Checked(Option<Duration>),
     /// A branch of a global transaction.
     Branch(TransactionContext),
@@ -28,7 +31,7 @@ impl Kind {
         match (accede_link::context::current(), global_lock::limit()) {
             (Some(context), _) => Self::Branch(context),
             (None, Some(limit)) => Self::Checked(limit),
-            (None, None) if accede_link::context::is_local() => Self::Checked(None),
+            (None, None) if accede_link::context::is_local() => Self::Ordinary,
             (None, None) => Self::Plain,
         }
     }
@@ -37,7 +40,7 @@ impl Kind {
     pub(crate) fn of_task_in(requires_transaction: bool) -> Self {
         match Self::of_task() {
             Self::Plain if requires_transaction => Self::ReadOnly,
-            Self::Plain if accede_link::context::is_local_by_level() => Self::Checked(None),
+            Self::Plain if accede_link::context::is_local_by_level() => Self::Ordinary,
             Self::Plain if safety::is_on() => Self::ReadOnly,
             other => other,
         }
@@ -47,6 +50,7 @@ impl Kind {
     /// transaction, and `Branch` inside one, so that it does not wait for its own locks.
     pub(crate) fn checked() -> Self {
         match Self::of_task() {
+            Self::Plain if accede_link::context::is_local_by_level() => Self::Ordinary,
             Self::Plain => Self::Checked(None),
             other => other,
         }
@@ -55,7 +59,7 @@ impl Kind {
     /// The lock timeout for a transaction of this kind, which is at most the pool's.
     pub(crate) fn lock_wait_limit(self, of_pool: Duration) -> Duration {
         let limit = match self {
-            Self::Plain | Self::ReadOnly => None,
+            Self::Plain | Self::ReadOnly | Self::Ordinary => None,
             Self::Checked(limit) => limit,
             Self::Branch(context) => context.remaining(),
         };
@@ -65,7 +69,7 @@ impl Kind {
     /// The XID of the global transaction, if this is a branch.
     pub(crate) fn xid(self) -> Option<accede_proto::Xid> {
         match self {
-            Self::Plain | Self::ReadOnly | Self::Checked(_) => None,
+            Self::Plain | Self::ReadOnly | Self::Ordinary | Self::Checked(_) => None,
             Self::Branch(context) => Some(context.xid()),
         }
     }

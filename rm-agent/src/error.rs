@@ -1,5 +1,7 @@
 //! This crate's error type.
 
+pub(crate) mod sqlx_form;
+
 use std::{sync::Arc, time::Duration};
 
 use accede_link::foreign_error::ForeignError;
@@ -367,6 +369,7 @@ impl Error {
     pub fn from_sqlx(error: &sqlx::Error) -> Option<&Self> {
         match error {
             sqlx::Error::AnyDriverError(inner) => inner.downcast_ref(),
+            sqlx::Error::Database(inner) => inner.source()?.downcast_ref(),
             _ => None,
         }
     }

@@ -49,7 +49,7 @@ pub use agent::{
     AgentLimits, AgentStatus, ResourceState, ResourceStatus, RmAgent, RmAgentBuilder,
     SessionLimits, SessionStatus,
 };
-pub use error::{Error, is_retryable};
+pub use error::{Error, is_retryable, sqlx_form::use_sqlx_errors};
 pub use global_lock::{global_lock, global_lock_within};
 #[doc(no_inline)]
 pub use postgres::*;

@@ -87,6 +87,10 @@ pub(crate) const CONTENDED_FOR: Duration = Duration::from_secs(10);
 /// that nothing blocks takes milliseconds.
 pub(crate) const UNDO_GRACE: Duration = Duration::from_secs(1);
 
+/// How long the coordinator must be unreachable before ordinary writes in a full pool stop waiting for
+/// it. A cluster elects its next leader sooner.
+pub(crate) const ELECTION_PATIENCE: Duration = Duration::from_secs(3);
+
 /// The most rows of an ordinary write whose given keys the database converts to lock keys. The query
 /// has a SELECT for each.
 pub(crate) const MAX_NAMED_ROWS: usize = 1_000;

@@ -125,6 +125,12 @@ pub fn hash(key: &[u8]) -> i64 {
     (((hash >> 64) ^ hash) as u64).cast_signed()
 }
 
+/// The value by which `undo_log.row_keys` lists a row with this hash that the branch has only locked.
+/// It differs from the hash, because an undo does not restore that row.
+pub fn relied_on(hash: i64) -> i64 {
+    !hash
+}
+
 /// The only lock key of a unique index whose values all share one row lock.
 pub fn index_key(table: &Table, index: &UniqueIndex) -> Vec<u8> {
     start(&table.schema, &table.name, &index.name)

@@ -41,6 +41,14 @@ pub struct Changes {
     marks: usize,
     /// Only lock keys are collected, because the changes will never be undone.
     locks_only: bool,
+    /// A change that cannot be recorded is no error, and only makes the keys incomplete.
+    is_lenient: bool,
+    /// Rows were changed whose keys are not in `locks`.
+    is_incomplete: bool,
+    /// A key was removed that foreign keys may reference.
+    orphans: bool,
+    /// The hashes of the rows that were locked without a change.
+    relied_on: Vec<i64>,
     /// Columns that did not change are left out of the record.
     narrow: bool,
     /// Intermediate row states are also kept, as far as constraints may need them.
@@ -71,6 +79,64 @@ impl Changes {
         }
     }
 
+    /// Like [`locks_only`](Self::locks_only), for an ordinary write, which is never refused.
+    pub fn lenient() -> Self {
+        Self {
+            is_lenient: true,
+            ..Self::locks_only()
+        }
+    }
+
+    /// Whether rows were changed whose keys are unknown. A rollback to a savepoint does not reset this.
+    pub fn is_incomplete(&self) -> bool {
+        self.is_incomplete
+    }
+
+    pub fn mark_incomplete(&mut self) {
+        self.is_incomplete = true;
+    }
+
+    /// Whether a key was removed that foreign keys may reference. Undo records do not show references.
+    pub fn orphans(&self) -> bool {
+        self.orphans
+    }
+
+    /// The values by which an undo record lists the rows that were locked without a change.
+    pub fn relied_on(&self) -> impl Iterator<Item = i64> {
+        self.relied_on.iter().copied().map(lock_key::relied_on)
+    }
+
+    /// Adds the keys that `other` has collected.
+    pub fn merge_keys(&mut self, other: Self) {
+        self.locks.merge(other.locks);
+        self.is_incomplete |= other.is_incomplete;
+        self.orphans |= other.orphans;
+    }
+
+    /// Adds the keys of a changed row, however many there are. It makes no check.
+    pub fn add_keys(&mut self, table: &Table, before: Option<&RowImage>, after: Option<&RowImage>) {
+        let mut keys = LockKeys::default();
+        keys.add(table, before, after);
+        let loses_key = before.is_some() && (after.is_none() || keys.exclusive.len() > 1);
+        self.orphans |= loses_key && !table.incoming.is_empty();
+        self.add_locks(keys);
+    }
+
+    pub fn add_locks(&mut self, keys: LockKeys) {
+        let new = self.locks.merge(keys);
+        if self.marks > 0 && !new.is_empty() {
+            self.journal.push(Entry::NewLocks(new));
+        }
+    }
+
+    fn tolerate(&mut self, result: Result<(), Error>) -> Result<(), Error> {
+        if self.is_lenient && result.is_err() {
+            self.is_incomplete = true;
+            return Ok(());
+        }
+        result
+    }
+
     /// Sets whether unchanged columns are left out of the record.
     pub fn narrow(mut self, narrow: bool) -> Self {
         self.narrow = narrow;
@@ -96,10 +162,13 @@ impl Changes {
     ) -> Result<(), Error> {
         match (&mut self.observed, &before, &after) {
             (Some(observed), ..) => observed.push((before.clone(), after.clone())),
-            (None, Some(before), Some(after)) => check_not_cascaded(table, before, after)?,
+            (None, Some(before), Some(after)) => {
+                self.tolerate(check_not_cascaded(table, before, after))?;
+            }
             _ => {}
         }
-        self.record_change(table, before, after, adds_only)
+        let recorded = self.record_change(table, before, after, adds_only);
+        self.tolerate(recorded)
     }
 
     /// Like `record`, for a caller that also records the changes that cascade to other rows.
@@ -109,7 +178,8 @@ impl Changes {
         before: Option<RowImage>,
         after: Option<RowImage>,
     ) -> Result<(), Error> {
-        self.record_change(table, before, after, false)
+        let recorded = self.record_change(table, before, after, false);
+        self.tolerate(recorded)
     }
 
     /// Starts keeping copies of the recorded changes, until `stop_observing`. In the meantime, a
@@ -130,6 +200,9 @@ impl Changes {
         after: Option<RowImage>,
         adds_only: bool,
     ) -> Result<(), Error> {
+        if self.is_lenient {
+            self.check_size()?;
+        }
         if before == after {
             // The row is unchanged, but the application has seen that it exists, so it must be
             // locked.
@@ -142,7 +215,7 @@ impl Changes {
             return self.check_size();
         }
         let mut escrow = false;
-        if let (Some(before), Some(after)) = (&before, &after) {
+        if let (Some(before), Some(after), false) = (&before, &after, self.is_lenient) {
             check_update(table, before, after)?;
             escrow = adds_only && !self.locks_only && adds_within_bounds(table, before, after)?;
         }
@@ -244,14 +317,9 @@ impl Changes {
     }
 
     fn lock(&mut self, table: &Table, before: Option<&RowImage>, after: Option<&RowImage>) {
-        if self.marks == 0 {
-            return self.locks.add(table, before, after);
-        }
-        let mut keys = LockKeys::default();
-        keys.add(table, before, after);
-        let new = self.locks.merge(keys);
-        if !new.is_empty() {
-            self.journal.push(Entry::NewLocks(new));
+        match self.marks == 0 && !self.is_lenient {
+            true => self.locks.add(table, before, after),
+            false => self.add_keys(table, before, after),
         }
     }
 
@@ -259,14 +327,13 @@ impl Changes {
     /// decided.
     fn rely_on(&mut self, table: &Table, row: &RowImage) {
         let key = lock_key::primary_key(table, row);
-        let keys = LockKeys {
+        if !self.locks.shared.contains(&key) {
+            self.relied_on.push(lock_key::hash(&key));
+        }
+        self.add_locks(LockKeys {
             shared: [key].into(),
             ..LockKeys::default()
-        };
-        let new = self.locks.merge(keys);
-        if self.marks > 0 && !new.is_empty() {
-            self.journal.push(Entry::NewLocks(new));
-        }
+        });
     }
 
     fn position(&mut self, table: &Arc<Table>) -> Result<usize, Error> {

@@ -98,10 +98,10 @@ impl<F: Fences> Fenced<F> {
                 let arguments = arguments::decode(work.action, work.payload)?;
                 run_handler(work.action.commit(tx, arguments), F::failure).await?;
                 self.0
-                    .close(tx, work.branch, Some(Status::Confirmed), None)
+                    .close_fence(tx, work.branch, Some(Status::Confirmed), None)
                     .await
             }
-            Status::Confirmed => self.0.close(tx, work.branch, None, None).await,
+            Status::Confirmed => self.0.close_fence(tx, work.branch, None, None).await,
             Status::Cancelled | Status::Barred | Status::Running => {
                 Err(work.contradiction(status, "commits"))
             }
@@ -122,15 +122,15 @@ impl<F: Fences> Fenced<F> {
                     run_handler(work.action.undo(tx, arguments), F::failure).await?;
                 }
                 self.0
-                    .close(tx, work.branch, Some(Status::Cancelled), None)
+                    .close_fence(tx, work.branch, Some(Status::Cancelled), None)
                     .await
             }
             // A rollback, this attempt or an earlier one, found no fence row and wrote one that
             // blocks the try. So no try has run, and none can run now.
             Status::Barred if !undo.was_done || undo.accept => {
-                self.0.close(tx, work.branch, None, None).await
+                self.0.close_fence(tx, work.branch, None, None).await
             }
-            Status::Cancelled => self.0.close(tx, work.branch, None, None).await,
+            Status::Cancelled => self.0.close_fence(tx, work.branch, None, None).await,
             Status::Barred | Status::Confirmed | Status::PreCommitted | Status::Running => {
                 Err(work.contradiction(status, "rolls back"))
             }
@@ -152,7 +152,7 @@ impl<F: Fences> Fenced<F> {
                 let arguments = arguments::decode(work.action, work.payload)?;
                 run_handler(work.action.pre_commit(tx, arguments), F::failure).await?;
                 let status = Some(Status::PreCommitted);
-                self.0.close(tx, work.branch, status, None).await?;
+                self.0.close_fence(tx, work.branch, status, None).await?;
             }
             May::Commit => self.commit(work, tx, status).await?,
             May::Abort => {

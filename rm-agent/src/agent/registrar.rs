@@ -247,6 +247,10 @@ impl Registrar for SessionRegistrar {
         Box::pin(self.ask_settled(resource, xids))
     }
 
+    fn is_connected(&self) -> bool {
+        self.connected_session().is_some()
+    }
+
     fn done(&self, xid: Xid, branch: u32) {
         if let Some(taken) = self.take(xid, branch) {
             let xid_bits = xid.as_u64();

@@ -19,7 +19,12 @@ use futures_util::future::BoxFuture;
 pub use error::{RefusalCode, Refused};
 
 use self::held::{Hold, HoldRequest, Holding};
-use crate::at::{escrow::Delta, lock_key::LockKeys, table::Table, undo::Changes};
+use crate::at::{
+    escrow::Delta,
+    lock_key::{self, LockKeys},
+    table::Table,
+    undo::Changes,
+};
 
 /// The bytes of one row lock, typed and length-prefixed so that no two
 /// different keys share them. Opaque to the coordinator.
@@ -78,6 +83,14 @@ pub(crate) struct RowLocks {
 impl RowLocks {
     pub(crate) fn is_empty(&self) -> bool {
         self.exclusive.is_empty() && self.shared.is_empty() && self.escrow.is_empty()
+    }
+
+    /// The values of `undo_log.row_keys` that show a conflict with one of these locks.
+    pub(crate) fn record_keys(&self) -> Vec<i64> {
+        let written = self.exclusive.iter().map(|key| lock_key::hash(key));
+        let written = written.flat_map(|hash| [hash, lock_key::relied_on(hash)]);
+        let shared = self.shared.iter().map(|key| lock_key::hash(key));
+        written.chain(shared).collect()
     }
 }
 
@@ -243,6 +256,12 @@ pub trait Registrar: Send + Sync + 'static {
     fn settled<'a>(&'a self, resource: &'a str, xids: &'a [Xid]) -> BoxFuture<'a, Vec<Xid>> {
         let _ = (resource, xids);
         Box::pin(std::future::ready(Vec::new()))
+    }
+
+    /// Whether the coordinator can be reached now. It is not part of this crate's stable API.
+    #[doc(hidden)]
+    fn is_connected(&self) -> bool {
+        true
     }
 
     /// Reports that the local commit is durable. Never blocks, and is resent after a reconnect.

@@ -87,7 +87,7 @@ impl<S: SagaStep> Bound<S> {
             Status::Running => {}
             Status::Confirmed => {
                 let result = fences.payload(tx, branch).await?.unwrap_or_default();
-                fences.close(tx, branch, None, None).await?;
+                fences.close_fence(tx, branch, None, None).await?;
                 return Ok(Ended::Ran(result.into()));
             }
             Status::Cancelled | Status::Barred => {
@@ -129,7 +129,7 @@ impl<S: SagaStep> Bound<S> {
             }
         };
         let done = Some(Status::Confirmed);
-        fences.close(tx, branch, done, Some(&result)).await?;
+        fences.close_fence(tx, branch, done, Some(&result)).await?;
         Ok(Ended::Ran(result.into()))
     }
 
@@ -158,13 +158,15 @@ impl<S: SagaStep> Bound<S> {
                     run_handler(work, failure).await?;
                 }
                 fences
-                    .close(tx, branch, Some(Status::Cancelled), None)
+                    .close_fence(tx, branch, Some(Status::Cancelled), None)
                     .await
             }
             // A compensation, this attempt or an earlier one, found no fence row and wrote one that
             // blocks the step. So the step has not run, and cannot run now.
-            Status::Barred if !was_done || accept => fences.close(tx, branch, None, None).await,
-            Status::Cancelled => fences.close(tx, branch, None, None).await,
+            Status::Barred if !was_done || accept => {
+                fences.close_fence(tx, branch, None, None).await
+            }
+            Status::Cancelled => fences.close_fence(tx, branch, None, None).await,
             Status::Barred | Status::Tried | Status::PreCommitted | Status::Running => {
                 Err(contradiction(branch, status))
             }

@@ -21,7 +21,9 @@ use super::{
         AtConnection,
         branch::Branch,
         modes::Modes,
+        ordinary::text::Verb,
         outcome::{NotCommitted, Outcome},
+        raw::unrecorded,
         statement::Statement,
     },
     xa::{
@@ -260,6 +262,8 @@ pub(super) trait Dialect: Poolable + Driver {
     /// Whether the undo record holds each row's intermediate versions, which an undo needs if it
     /// cannot disable constraints.
     const KEEPS_HISTORIES: bool = false;
+    /// Whether DDL, procedures and some other statements commit the open transaction.
+    const COMMITS_IMPLICITLY: bool = false;
 
     // --- pools
 
@@ -320,23 +324,21 @@ pub(super) trait Dialect: Poolable + Driver {
         modes: Modes,
     ) -> BoxFuture<'c, Result<(), sqlx::Error>>;
 
+    /// The state with which a branch of this pool starts.
+    fn new_branch(_: &AtPool<Self>) -> Self::Branch {
+        Self::Branch::default()
+    }
+
     /// Begins a branch's local transaction, and records its start time and database session.
     fn begin(connection: &mut AtConnection<Self>) -> BoxFuture<'_, Result<(), sqlx::Error>>;
 
     /// Makes a branch record the changes of statements that do not go through the agent.
     fn record_everything(_: &mut AtConnection<Self>) -> BoxFuture<'_, Result<(), sqlx::Error>> {
-        let refusal = Error::Statement {
-            part: "statements on sqlx's own connection cannot be undone on this database"
-                .to_owned(),
-            advice: "make the function take `&mut AtConnection` or `impl Executor` instead of \
-                     `impl Acquire` or sqlx's connection"
-                .to_owned(),
-        };
-        Box::pin(std::future::ready(Err(refusal.into())))
+        Box::pin(std::future::ready(Err(unrecorded().into())))
     }
 
     /// The SQL that commits a local transaction without an undo record.
-    fn commit_text(_: &mut PooledConnection<Self>, _is_branch: bool) -> &'static str {
+    fn commit_text(_: &mut PooledConnection<Self>, _: Kind) -> &'static str {
         "COMMIT"
     }
 
@@ -428,6 +430,55 @@ pub(super) trait Dialect: Poolable + Driver {
     /// be recorded as one of the branch's changes.
     fn after_own_row(_: &mut AtConnection<Self>) {}
 
+    // --- ordinary work
+
+    /// Whether a statement only reads, if the database allows telling that without a plan.
+    fn is_read_by_text(_: &Statement<Self>) -> Option<bool> {
+        None
+    }
+
+    /// Precedes a statement that runs unchanged and may change the session or a definition.
+    fn before_command<'c>(
+        connection: &'c mut AtConnection<Self>,
+        statement: &'c Statement<Self>,
+        verb: Verb,
+    ) -> BoxFuture<'c, Result<(), sqlx::Error>>;
+
+    /// Whether a local transaction of the agent would disturb what the application has begun in this
+    /// session.
+    fn has_manual_transactions(_: &mut PooledConnection<Self>) -> bool {
+        false
+    }
+
+    /// Makes sure that a statement without a plan waits for the rows that it may touch. Returns its
+    /// output, or `None` if it can now be sent as it is.
+    fn run_unplanned<'c>(
+        connection: &'c mut AtConnection<Self>,
+        statement: &'c Statement<Self>,
+    ) -> BoxFuture<'c, Result<Option<Vec<Step<Self>>>, Failed>>;
+
+    /// Whether an undo record may have one of these rows, so that the coordinator must be asked.
+    fn may_be_undecided<'c>(
+        _: &'c AtPool<Self>,
+        _: &'c Branch<Self>,
+        _: &'c RowLocks,
+    ) -> BoxFuture<'c, Result<bool, Error>> {
+        Box::pin(std::future::ready(Ok(true)))
+    }
+
+    /// Waits for the undecided writers of all tables that the open transaction may have written.
+    fn wait_for_tables<'c>(
+        pool: &'c AtPool<Self>,
+        connection: &'c mut Self::Connection,
+        branch: &'c Branch<Self>,
+    ) -> BoxFuture<'c, Result<(), Error>>;
+
+    /// Waits for the undecided writers of all tables that a statement may write and commit by itself.
+    fn wait_in_advance<'c>(
+        connection: &'c mut AtConnection<Self>,
+        statement: &'c Statement<Self>,
+    ) -> BoxFuture<'c, Result<(), sqlx::Error>>;
+
     // --- the end of a branch
 
     /// Adds the changes that the database has captured to those of the branch.
@@ -472,6 +523,21 @@ pub(super) trait Dialect: Poolable + Driver {
 
     /// Whether this error rolled back only the failed statement, rather than the transaction.
     fn is_statement_level_error(_: &sqlx::Error) -> bool {
+        false
+    }
+
+    /// Whether an ordinary transaction can go on after this error, although a branch cannot.
+    fn continues_after(_: &sqlx::Error) -> bool {
+        false
+    }
+
+    /// Whether the database refuses all further statements of the transaction after this error.
+    fn aborts(_: &sqlx::Error) -> bool {
+        false
+    }
+
+    /// Whether a statement has failed only because it ran inside a transaction.
+    fn needs_autocommit(_: &sqlx::Error) -> bool {
         false
     }
 

@@ -4,6 +4,7 @@ pub(super) mod admission;
 pub(super) mod builder;
 pub(super) mod cache;
 pub(super) mod connection;
+mod outage;
 mod plain;
 pub(super) mod replaceable;
 mod requests;
@@ -40,6 +41,7 @@ use super::{
         builder::{AtPoolBuilder, Connections, Rotation},
         cache::ConnectionCache,
         connection::PooledConnection,
+        outage::Outage,
         retirement::Retirement,
     },
     reads::Reads,
@@ -51,7 +53,13 @@ use super::{
     },
     xa::Ending,
 };
-use crate::{at::access::Access, context::Kind, error::Error, limits, registrar::Registrar};
+use crate::{
+    at::access::Access,
+    context::Kind,
+    error::{Error, sqlx_form::for_application},
+    limits,
+    registrar::Registrar,
+};
 
 /// A connection pool for one database whose transactions take part in global transactions. Clones
 /// are cheap and share the connections.
@@ -77,6 +85,7 @@ struct Inner<DB: Dialect> {
     waiters: Waiters,
     /// The permits for [`AtPool::admit_request`].
     requests: Arc<Semaphore>,
+    outage: Outage,
     /// Wakes the relay when this process writes a message, so that it need not wait for its next
     /// poll.
     written: Notify,
@@ -135,6 +144,7 @@ impl<DB: Dialect> AtPool<DB> {
         let inner = Inner {
             resource,
             requests: requests::permits(connections.application.pool()),
+            outage: Outage::new(connections.application.pool()),
             connection_cache: connections.application,
             step_cache: connections.steps,
             phase_two_cache: ConnectionCache::private(connections.phase_two.clone(), true),
@@ -179,6 +189,35 @@ impl<DB: Dialect> AtPool<DB> {
     /// The agent must acquire connections from this pool inside `suspend`.
     pub(crate) fn sqlx_pool(&self) -> &Pool<DB> {
         self.inner.connection_cache.pool()
+    }
+
+    /// The number of the application's connections that are open, idle or not.
+    #[must_use]
+    pub fn size(&self) -> u32 {
+        self.sqlx_pool().size()
+    }
+
+    /// The number of the application's connections that are open and not in use.
+    #[must_use]
+    pub fn num_idle(&self) -> usize {
+        self.sqlx_pool().num_idle() + self.inner.connection_cache.cached()
+    }
+
+    /// Whether [`close`](Self::close) has been called.
+    #[must_use]
+    pub fn is_closed(&self) -> bool {
+        self.sqlx_pool().is_closed()
+    }
+
+    /// Closes the application's connections once they are no longer in use, and refuses new work. The
+    /// agent keeps its own, with which it finishes open branches.
+    pub async fn close(&self) {
+        let kinds = [Kind::Ordinary, Kind::ReadOnly];
+        let others = kinds.map(|kind| DB::connection_cache(self, kind));
+        for cache in others.into_iter().flatten() {
+            cache.pool().close().await;
+        }
+        self.sqlx_pool().close().await;
     }
 
     /// The small pool on which saga steps run.
@@ -297,15 +336,24 @@ impl<DB: Dialect> AtPool<DB> {
     /// SQLite is always serializable, and uses only `IMMEDIATE` and `EXCLUSIVE`.
     ///
     /// # Errors
-    /// [`Error::Statement`] if the statement does anything else, and [`Error::NoConnection`] if no
+    /// [`Error::Statement`] if a branch's statement does anything else, and [`Error::NoConnection`] if no
     /// connection can be acquired in time.
     pub async fn begin_with(
         &self,
         statement: impl SqlSafeStr,
     ) -> Result<AtTransaction<DB>, sqlx::Error> {
-        let modes = Modes::parse(statement.into_sql_str().as_str())?;
+        let statement = statement.into_sql_str();
+        let modes = match Modes::parse(statement.as_str()) {
+            Err(_) if matches!(self.kind(), Kind::Ordinary) => None,
+            modes => Some(modes?),
+        };
         let mut transaction = self.begin().await?;
-        transaction.0.modes = modes;
+        match modes {
+            Some(modes) => transaction.0.modes = modes,
+            None => {
+                drop(sqlx::Executor::execute(&mut transaction, sqlx::raw_sql(statement)).await?)
+            }
+        }
         Ok(transaction)
     }
 
@@ -371,8 +419,11 @@ impl<DB: Dialect> AtPool<DB> {
                 .await
         };
         let spare = || self.inner.step_cache.acquire_connection();
+        let permit = self.admit_during_outage(kind).await.map_err(Error::from)?;
         let acquire_connection = self.or_spare(xid, acquire_connection, spare);
-        Ok(Watch::new(self, xid, None).over(acquire_connection).await?)
+        let acquired = Watch::new(self, xid, None).over(acquire_connection).await;
+        let pooled = acquired.map_err(|error| for_application(error.into()))?;
+        Ok(pooled.with_outage_permit(permit))
     }
 
     /// Acquires a connection for a call that needs no local transaction.

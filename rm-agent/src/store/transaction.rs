@@ -7,13 +7,15 @@ pub(super) mod cascade;
 mod commit;
 pub(crate) mod commit_block;
 mod fence;
+pub(super) mod keywords;
 pub(super) mod lock_check;
 mod messages;
 pub(super) mod missed;
 pub(super) mod modes;
 pub(super) mod nesting;
+pub(super) mod ordinary;
 pub(crate) mod outcome;
-mod raw;
+pub(super) mod raw;
 pub(crate) mod retry;
 mod run;
 pub(super) mod savepoint;
@@ -45,7 +47,7 @@ use super::{
 };
 use crate::{
     context::Kind,
-    error::{Error, is_retryable},
+    error::{Error, is_retryable, sqlx_form},
 };
 
 /// A local transaction on a connection of an [`AtPool`].
@@ -128,6 +130,8 @@ pub struct AtConnection<DB: Dialect> {
     pub(super) savepoints: Savepoints,
     /// Whether the last failure was transient.
     pub(super) retryable: bool,
+    /// The transaction is ordinary, and the database has aborted it after an error.
+    is_aborted: bool,
     /// The transaction whose row lock caused the last failure.
     holder: Option<Xid>,
     /// Whether to wake the relay after the commit.
@@ -174,6 +178,7 @@ impl<DB: Dialect> AtConnection<DB> {
             branch,
             savepoints: Savepoints::new(DB::SAVEPOINTS_REPLACE),
             retryable: false,
+            is_aborted: false,
             holder: None,
             has_published: false,
             deferred: String::new(),
@@ -188,6 +193,17 @@ impl<DB: Dialect> AtConnection<DB> {
     #[must_use]
     pub fn xid(&self) -> Option<Xid> {
         self.branch.as_ref().and_then(|branch| branch.xid)
+    }
+
+    /// Checks that the database still answers on this connection.
+    ///
+    /// # Errors
+    /// Fails if the connection is lost.
+    pub async fn ping(&mut self) -> Result<(), sqlx::Error> {
+        let was_clean = self.pooled().begin_call().await?;
+        let answered = sqlx::Connection::ping(self.pooled.get()).await;
+        self.pooled.end_call(was_clean && answered.is_ok());
+        answered
     }
 
     /// Exempts this local transaction from the rule that a rollback after a write is a slip.
@@ -321,9 +337,16 @@ impl<DB: Dialect> AtConnection<DB> {
         }
         if let Some(branch) = &self.branch {
             branch.note_failure(&self.pool, &error);
+            self.is_aborted = self.is_ordinary() && branch.begun.is_some() && DB::aborts(&error);
         }
         self.holder = retry::holder_in(&error);
-        fail_with::<DB>(&mut self.state, &mut self.retryable, error)
+        let error = fail_with::<DB>(&mut self.state, &mut self.retryable, error);
+        match Error::from_sqlx(&error) {
+            Some(Error::LocalLockTimedOut { .. }) if self.is_ordinary() => {
+                sqlx_form::as_database_error(error)
+            }
+            _ => error,
+        }
     }
 }
 

@@ -28,7 +28,8 @@ impl AtConnection {
             self.own_branch().own.tracks_undos = self.pool.undos().are_tracked().await?;
         }
         let branch = self.branch.as_ref().expect("only called for a branch");
-        if self.modes.reads_uncommitted() {
+        let is_ordinary = branch.is_ordinary();
+        if self.modes.reads_uncommitted() && !is_ordinary {
             let reason = "a branch cannot use READ UNCOMMITTED; use READ COMMITTED or higher";
             return Err(Error::Configuration(reason.to_owned()).into());
         }
@@ -50,6 +51,7 @@ impl AtConnection {
                     .pooled
                     .first(self.pool.sqlx_pool(), |connection, known| {
                         let message = match known.still_checked(checkout) {
+                            checked if is_ordinary => session::begin_ordinary(checked.is_some()),
                             Some(_) => session::begin_unchecked(seconds),
                             None => session::begin(seconds),
                         };
@@ -64,7 +66,13 @@ impl AtConnection {
         let unchanged = self.pooled.session().still_checked(checkout);
         self.pooled.session().checked = None;
         let session = match row {
-            Some(row) => session::read(&row, self.pool.database())?,
+            Some(row) => match session::read(&row, self.pool.database()) {
+                Err(Error::Configuration(_)) if is_ordinary => {
+                    self.own_branch().plans_nothing = true;
+                    return Ok(());
+                }
+                session => session?,
+            },
             None => unchanged.ok_or(sqlx::Error::RowNotFound)?,
         };
         self.pooled.session().checked = Some((session.for_next_branch(), checkout));

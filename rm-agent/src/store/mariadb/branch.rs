@@ -38,6 +38,8 @@ pub(in crate::store) struct MariaDbBranchState {
     pub(super) session: Option<Session>,
     /// A statement may have locked rows without changing them.
     pub(super) locks_rows: bool,
+    /// An ordinary transaction has run a statement that a rollback to its start would take back.
+    pub(super) has_work: bool,
     /// The session variables in which an upsert saves before images may still hold an image from a
     /// failed statement.
     pub(super) captures: bool,

@@ -25,6 +25,8 @@ pub(in crate::store) struct SessionState {
     /// The session settings that the latest branch on this connection checked, and the connection's
     /// checkout count at that time.
     pub(super) checked: Option<(Session, u32)>,
+    /// The application has locked tables, or controls the session's transactions by itself.
+    pub(super) is_manual: bool,
     /// Present if the session belongs to a proxy's client.
     pub(super) lent: Option<Extent>,
 }
@@ -63,6 +65,10 @@ impl Poolable for MySql {
 
     fn is_lent(session: &SessionState) -> bool {
         session.lent.is_some()
+    }
+
+    fn rest(session: &mut SessionState) {
+        session.is_manual = false;
     }
 
     fn roll_back<'c>(

@@ -8,7 +8,7 @@ use std::{
 use accede_connect::Login;
 use accede_proto::Xid;
 use futures_util::future::BoxFuture;
-use sqlx::{MySql, mysql::MySqlArguments};
+use sqlx::{MySql, MySqlConnection, mysql::MySqlArguments};
 
 use super::{
     AtConnection, AtPool, Branch, Statement, begin, branch, builder,
@@ -20,7 +20,11 @@ use super::{
     server::Server,
     session, start_check, undone,
 };
-use crate::store::transaction::modes::Modes;
+use crate::store::transaction::{
+    modes::Modes,
+    ordinary::{LOOKING, text::Verb},
+    raw::unrecorded,
+};
 use crate::{
     at::{
         access::Syntax,
@@ -49,6 +53,7 @@ impl Dialect for MySql {
 
     const SYNTAX: Option<Syntax> = Some(Syntax::MySql);
     const SAVEPOINTS_REPLACE: bool = true;
+    const COMMITS_IMPLICITLY: bool = true;
 
     fn read_url(url: &str) -> Result<Login<Options<Self>>, String> {
         Login::parse(url)
@@ -111,13 +116,12 @@ impl Dialect for MySql {
         Box::pin(connection.begin_as_branch())
     }
 
-    fn commit_text(pooled: &mut PooledConnection, is_branch: bool) -> &'static str {
-        if let Some(extent) = pooled.session().lent {
-            extent.commit_unrecorded()
-        } else if is_branch {
-            session::COMMIT_IF_STILL_OPEN
-        } else {
-            pooled.session().commit_text()
+    fn commit_text(pooled: &mut PooledConnection, kind: Kind) -> &'static str {
+        match (pooled.session().lent, kind) {
+            (Some(extent), _) => extent.commit_unrecorded(),
+            (None, Kind::Branch(_) | Kind::Checked(_)) => session::COMMIT_IF_STILL_OPEN,
+            (None, Kind::Ordinary) => session::COMMIT_ORDINARY,
+            (None, Kind::Plain | Kind::ReadOnly) => pooled.session().commit_text(),
         }
     }
 
@@ -161,7 +165,11 @@ impl Dialect for MySql {
                 {
                     pool.before_read_view(&mut branch.basis).await?;
                 }
-                pool.planner().replan(sql, connection.pooled.get()).await?
+                let plan = pool.planner().replan(sql, connection.pooled.get()).await;
+                match branch.as_ref().is_some_and(|branch| branch.is_ordinary()) {
+                    true => pool.or_read(sql, plan.map_err(Into::into)).await?,
+                    false => plan?,
+                }
             };
             if let Some(branch) = branch.filter(|_| undone::opens_read_view(&plan)) {
                 pool.before_read_view(&mut branch.basis).await?;
@@ -204,10 +212,66 @@ impl Dialect for MySql {
         Box::pin(async move {
             let (sql, xid) = (statement.sql.as_str(), connection.xid());
             let filters = connection.pool.skip_filters(sql, xid).await?;
-            connection
-                .run_planned(statement.filtered(filters), plan)
-                .await
+            let statement = statement.filtered(filters);
+            match connection.is_ordinary() {
+                true => Box::pin(connection.run_revocably(statement, plan)).await,
+                false => connection.run_planned(statement, plan).await,
+            }
         })
+    }
+
+    fn before_command<'c>(
+        connection: &'c mut AtConnection,
+        statement: &'c Statement,
+        verb: Verb,
+    ) -> BoxFuture<'c, Result<(), sqlx::Error>> {
+        connection.before_command(statement, verb);
+        Box::pin(std::future::ready(Ok(())))
+    }
+
+    fn has_manual_transactions(pooled: &mut PooledConnection) -> bool {
+        pooled.session().is_manual
+    }
+
+    fn run_unplanned<'c>(
+        connection: &'c mut AtConnection,
+        statement: &'c Statement,
+    ) -> BoxFuture<'c, Result<Option<Vec<Step<Self>>>, Failed>> {
+        Box::pin(connection.run_unplanned(statement))
+    }
+
+    fn may_be_undecided<'c>(
+        pool: &'c AtPool,
+        branch: &'c Branch,
+        locks: &'c RowLocks,
+    ) -> BoxFuture<'c, Result<bool, Error>> {
+        let listed = pool.may_be_undecided(branch, locks);
+        Box::pin(async { listed.await.map_err(Error::own_or_database(LOOKING)) })
+    }
+
+    /// The server does not tell which tables a transaction has written.
+    fn wait_for_tables<'c>(
+        pool: &'c AtPool,
+        _: &'c mut MySqlConnection,
+        _: &'c Branch,
+    ) -> BoxFuture<'c, Result<(), Error>> {
+        Box::pin(async { (pool.wait_for_all().await).map_err(Error::own_or_database(LOOKING)) })
+    }
+
+    fn wait_in_advance<'c>(
+        connection: &'c mut AtConnection,
+        statement: &'c Statement,
+    ) -> BoxFuture<'c, Result<(), sqlx::Error>> {
+        Box::pin(connection.pool.wait_for_mentioned(statement.sql.as_str()))
+    }
+
+    fn after_own_row(connection: &mut AtConnection) {
+        connection.own_branch().own.has_work = true;
+    }
+
+    fn record_everything(connection: &mut AtConnection) -> BoxFuture<'_, Result<(), sqlx::Error>> {
+        connection.own_branch().own.has_work = true;
+        Box::pin(std::future::ready(Err(unrecorded().into())))
     }
 
     fn collect<'c>(
@@ -264,15 +328,7 @@ impl Dialect for MySql {
 
     fn learn(pool: &AtPool, error: &sqlx::Error) {
         let changed = matches!(Error::from_sqlx(error), Some(Error::TableChanged { .. }))
-            || matches!(
-                error_number(error),
-                Some(
-                    codes::BAD_FIELD
-                        | codes::KEY_DOES_NOT_EXITS
-                        | codes::WRONG_VALUE_COUNT_ON_ROW
-                        | codes::NO_SUCH_TABLE
-                )
-            );
+            || failure::is_from_old_definition(error);
         if changed {
             pool.planner().forget();
         }

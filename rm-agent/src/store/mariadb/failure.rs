@@ -23,6 +23,19 @@ pub(super) fn is_caused_by_values(error: &sqlx::Error) -> bool {
     is_statement_level_error(error) && !was_interrupted(error)
 }
 
+/// Whether the error may come from a query for a definition that the table no longer has.
+pub(super) fn is_from_old_definition(error: &sqlx::Error) -> bool {
+    matches!(
+        error_number(error),
+        Some(
+            codes::BAD_FIELD
+                | codes::KEY_DOES_NOT_EXITS
+                | codes::WRONG_VALUE_COUNT_ON_ROW
+                | codes::NO_SUCH_TABLE
+        )
+    )
+}
+
 /// Whether a resource limit or KILL QUERY stopped the statement, rather than its own values.
 pub(super) fn was_interrupted(error: &sqlx::Error) -> bool {
     matches!(

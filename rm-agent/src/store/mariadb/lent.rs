@@ -22,7 +22,8 @@ use sqlx::{
 };
 
 pub(super) use self::extent::Extent;
-pub use self::{extent::ROLLBACK, ordinary::Ordinary, parameter::Parameter, reads::count_undos};
+pub use self::{extent::ROLLBACK, parameter::Parameter, reads::count_undos};
+pub use super::ordinary::statement::Ordinary;
 use super::{
     AtConnection, AtPool, Statement, Step,
     connection::PooledConnection,
@@ -443,7 +444,7 @@ pub(super) async fn plan(
 
 /// Analyzes a client's text. The catalog is read on one of the agent's own connections, so that the
 /// client needs no privilege for it, and its session does not change.
-async fn with_catalog<T: Send + 'static>(
+pub(super) async fn with_catalog<T: Send + 'static>(
     pool: &AtPool,
     sql: &str,
     analyze: impl Fn(Arc<Planner>, Arc<str>, &mut MySqlConnection) -> BoxFuture<'_, Result<T, Error>>

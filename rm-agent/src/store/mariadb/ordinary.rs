@@ -8,6 +8,8 @@ pub(super) mod footprint;
 mod marks;
 pub(super) mod records;
 pub(super) mod rows;
+pub(super) mod statement;
+mod transaction;
 
 use std::{collections::BTreeSet, sync::Arc, time::Instant};
 
@@ -15,6 +17,7 @@ use self::{footprint::Footprint, records::OpenRecord};
 use super::AtPool;
 use crate::{
     clock,
+    context::Kind,
     error::Error,
     limits,
     registrar::{LockKey, RowCheck},
@@ -59,6 +62,7 @@ impl Conflicts {
                 row_locks: locks.to_vec(),
                 wait_limit: deadline.saturating_duration_since(clock::now()),
             });
+            let check = pool.ask_coordinator(Kind::Ordinary, check);
             check.await.map_err(|mut refused| {
                 if !self.is_certain {
                     refused.message += "; the statement's rows are not known in advance, so it \

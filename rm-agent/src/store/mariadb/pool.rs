@@ -139,6 +139,10 @@ impl AtPool {
             None => {
                 let mut connection = self.acquire_for(kind).await?;
                 match self.planner().plan(sql, connection.get()).await {
+                    Err(error) if matches!(kind, Kind::Ordinary) => {
+                        let plan = self.or_read(sql, Err(error.into())).await;
+                        return Ok(plan.is_ok());
+                    }
                     // A statement that cannot be planned may still only read. Run it in a read-only
                     // transaction, where the database rejects any write.
                     Err(_) if matches!(kind, Kind::ReadOnly) => return Ok(false),

@@ -123,6 +123,9 @@ pub(super) const COMMIT: &str = "SET SESSION innodb_lock_wait_timeout = DEFAULT,
 pub(super) const COMMIT_IF_STILL_OPEN: &str = "RELEASE SAVEPOINT accede_begun; \
      SET SESSION innodb_lock_wait_timeout = DEFAULT, autocommit = 1";
 
+/// Commits a transaction that began with [`begin_ordinary`]. Its statements may have changed `autocommit`.
+pub(super) const COMMIT_ORDINARY: &str = "SET SESSION autocommit = 0; SET SESSION autocommit = 1";
+
 /// Resets the session settings that an XA transaction changed.
 pub(super) const XA_SETTINGS: &str =
     "SET SESSION innodb_lock_wait_timeout = DEFAULT, wait_timeout = DEFAULT";
@@ -197,6 +200,18 @@ pub(super) fn begin_unchecked(lock_timeout_s: u64) -> String {
     format!(
         "SET SESSION innodb_lock_wait_timeout = {lock_timeout_s}, autocommit = 0, \
          {EMPTY_CAPTURE}, {BEGAN} = {NOW}; START TRANSACTION; SAVEPOINT {BEGIN_SAVEPOINT}"
+    )
+}
+
+/// Like [`begin`], for ordinary work, which keeps the session's lock timeout.
+pub(super) fn begin_ordinary(is_checked: bool) -> String {
+    let settings = match is_checked {
+        true => String::new(),
+        false => format!("{READ_SETTINGS}; "),
+    };
+    format!(
+        "SET SESSION autocommit = 0, {EMPTY_CAPTURE}, {BEGAN} = {NOW}; {settings}\
+         START TRANSACTION; SAVEPOINT {BEGIN_SAVEPOINT}"
     )
 }
 

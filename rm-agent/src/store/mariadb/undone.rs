@@ -338,7 +338,8 @@ impl Branch {
 pub(super) fn row_keys(locks: &RowLocks, changes: &Changes) -> Vec<u8> {
     let escrow = locks.escrow.iter().map(|lock| &lock.key);
     let keys = locks.exclusive.iter().chain(escrow);
-    let hashes = keys.map(|key| hash(key)).chain(table_hashes(changes));
+    let hashes = keys.map(|key| hash(key)).chain(changes.relied_on());
+    let hashes = hashes.chain(table_hashes(changes));
     hashes.flat_map(i64::to_be_bytes).collect()
 }
 

@@ -171,6 +171,11 @@ impl<DB: Poolable> ConnectionCache<DB> {
         }
     }
 
+    /// The number of cached connections, which sqlx's pool counts as in use.
+    pub(in crate::store) fn cached(&self) -> usize {
+        self.idle_connections.lock().cached.len()
+    }
+
     /// Whether a transaction is waiting for a connection from the pool.
     pub(in crate::store) fn has_waiters(&self) -> bool {
         self.idle_connections.lock().waiting > 0
@@ -223,7 +228,7 @@ impl<DB: Poolable> ConnectionCache<DB> {
             // sqlx needs a runtime to take a connection back.
             return drop(connection.detach());
         };
-        if !self.is_enabled || checkouts >= limits::LOANS {
+        if !self.is_enabled || checkouts >= limits::LOANS || self.pool.is_closed() {
             return self.return_to_pool(connection);
         }
         let mut idle_connections = self.idle_connections.lock();

@@ -5,6 +5,7 @@ use std::{sync::Arc, task::Poll};
 use futures_util::{StreamExt as _, future::BoxFuture, stream};
 use sqlx::{Either, Pool, SqlStr, pool::PoolConnection};
 use sqlx_core::describe::Describe;
+use tokio::sync::OwnedSemaphorePermit;
 
 use super::{admission::Permit, cache::ConnectionCache};
 use crate::store::{
@@ -68,6 +69,8 @@ pub(in crate::store) struct PooledConnection<DB: Poolable> {
     /// The permit that a transaction without a branch needs to use a connection. It is released
     /// after the connection.
     permit: Option<Permit>,
+    /// The permit that a branch needs while the coordinator is down.
+    outage_permit: Option<OwnedSemaphorePermit>,
     /// Whether a call on the connection was canceled midway.
     interrupted: bool,
 }
@@ -83,6 +86,7 @@ impl<DB: Poolable> PooledConnection<DB> {
             session: DB::Session::default(),
             checkouts: 0,
             permit: None,
+            outage_permit: None,
             interrupted: false,
         }
     }
@@ -106,6 +110,11 @@ impl<DB: Poolable> PooledConnection<DB> {
     /// released after the connection.
     pub(in crate::store) fn with_permit(mut self, permit: Permit) -> Self {
         self.permit = Some(permit);
+        self
+    }
+
+    pub(super) fn with_outage_permit(mut self, permit: Option<OwnedSemaphorePermit>) -> Self {
+        self.outage_permit = permit;
         self
     }
 
@@ -261,6 +270,10 @@ impl<DB: Poolable> PooledConnection<DB> {
         self.interrupted |= *state == State::Busy;
     }
 
+    pub(in crate::store) fn is_clean(&self) -> bool {
+        self.clean
+    }
+
     pub(in crate::store) fn is_closed(&self) -> bool {
         self.connection.is_none()
     }
@@ -343,6 +356,7 @@ impl<DB: Poolable> PooledConnection<DB> {
             session: std::mem::take(&mut self.session),
             checkouts: self.checkouts,
             permit: self.permit.take(),
+            outage_permit: self.outage_permit.take(),
             interrupted: self.interrupted,
         }
     }

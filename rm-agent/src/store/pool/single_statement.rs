@@ -1,6 +1,6 @@
 //! Runs a statement that is executed directly on the pool.
 
-use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use futures_util::TryStreamExt as _;
 use sqlx::Either;
 
 use super::AtPool;
@@ -8,7 +8,12 @@ use crate::{
     context::Kind,
     store::{
         dialect::{Dialect, Step, Steps},
-        transaction::{retry::Retry, statement::Statement, writes::Writes},
+        transaction::{
+            ordinary::{replay, text::Text},
+            retry::Retry,
+            statement::Statement,
+            writes::Writes,
+        },
         xa::Ending,
     },
 };
@@ -25,6 +30,9 @@ impl<DB: Dialect> AtPool<DB> {
         statement: Statement<DB>,
     ) -> Result<Steps<'_, DB>, sqlx::Error> {
         let kind = self.kind();
+        if matches!(kind, Kind::Ordinary) && !Text::of(&statement).needs_transaction() {
+            return Ok(self.start_on_connection(statement));
+        }
         let statement = match DB::run_direct(self, statement, kind).await? {
             Either::Left(steps) => return Ok(steps),
             Either::Right(statement) => statement,
@@ -35,9 +43,27 @@ impl<DB: Dialect> AtPool<DB> {
                 let run = self.run_in_own_transaction(statement, kind).await;
                 run.map_err(|error| self.name_refusal(error, true))?
             }
+            Kind::Ordinary => match self.run_with_retries(&statement, kind).await {
+                Err(error) if DB::needs_autocommit(&error) => {
+                    return Ok(self.start_on_connection(statement));
+                }
+                steps => steps?,
+            },
             Kind::Checked(_) | Kind::Branch(_) => self.run_with_retries(&statement, kind).await?,
         };
-        Ok(stream::iter(steps.into_iter().map(Ok)).boxed())
+        Ok(replay::<DB>(steps))
+    }
+
+    /// Runs an ordinary statement as an acquired connection would.
+    fn start_on_connection(&self, statement: Statement<DB>) -> Steps<'_, DB> {
+        Box::pin(sqlx_core::try_stream! {
+            let mut connection = self.acquire().await?;
+            let mut steps = connection.start(statement).await?;
+            while let Some(step) = steps.try_next().await? {
+                r#yield!(step);
+            }
+            Ok(())
+        })
     }
 
     /// Runs a statement that needs no local transaction.

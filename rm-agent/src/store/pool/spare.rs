@@ -12,19 +12,24 @@ use super::{AtPool, admission::has_branch};
 use crate::{clock, limits, registrar::turns::Turns, store::dialect::Dialect};
 
 impl<DB: Dialect> AtPool<DB> {
-    /// Awaits the `usual` connection, and also a `spare` one once others wait for `xid`.
+    /// Awaits the `usual` connection, and also a `spare` one once others wait for `xid`. Work without an
+    /// XID gets one during an [outage](super::outage).
     pub(super) async fn or_spare<T, E, S: Future<Output = Result<T, sqlx::Error>>>(
         &self,
         xid: Option<Xid>,
         usual: impl Future<Output = Result<T, E>>,
         spare: impl FnOnce() -> S,
     ) -> Result<T, E> {
-        let Some((xid, turns)) = xid.zip(self.registrar().turns()) else {
-            return usual.await;
-        };
         // Boxed, because it would otherwise enlarge the future of every statement.
         let borrow = async {
             Box::pin(async {
+                let Some((xid, turns)) = xid.zip(self.registrar().turns()) else {
+                    self.until_full_during_outage().await;
+                    return match spare().await {
+                        Ok(connection) => connection,
+                        Err(_) => pending().await,
+                    };
+                };
                 self.until_awaited(xid, turns).await;
                 tokio::select! {
                     Ok(connection) = spare() => connection,

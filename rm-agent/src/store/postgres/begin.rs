@@ -48,15 +48,26 @@ impl AtConnection {
         self.pool.renew_metadata();
         let own = self.own_planner().await?;
         let planner = own.as_deref().unwrap_or(self.pool.planner());
-        planner
-            .plan(statement.sql.as_str(), self.pooled.get())
-            .await
+        let sql = statement.sql.as_str();
+        if !self.is_ordinary() {
+            return planner.plan(sql, self.pooled.get()).await;
+        }
+        let plan = planner.plan_ordinary(sql, self.pooled.get()).await?;
+        if matches!(*plan, Plan::Read) {
+            self.note_settings(statement);
+        }
+        Ok(plan)
     }
 
     /// Sends BEGIN and the lock timeout in one message. If the session's state is not cached, the
     /// message also queries the backend process id, which is needed to check whether the branch is
     /// blocked, and whether the INSERT for undo records is prepared.
     pub(super) async fn begin_as_branch(&mut self) -> Result<(), sqlx::Error> {
+        let is_ordinary = self.is_ordinary();
+        let tracks_undos = match is_ordinary {
+            true => Some(self.pool.has_function(self.pool.undo_tracking()).await?),
+            false => None,
+        };
         let lock_wait = self.own_branch().lock_wait();
         let lock_timeout = lock_wait.max(limits::MIN_LOCK_TIMEOUT).as_millis();
         // Behind a transaction pooler, the session may differ from that of the last transaction.
@@ -69,6 +80,8 @@ impl AtConnection {
             false => String::new(),
         };
         let message = |session: Session| match session.backend {
+            // Ordinary work keeps its own timeout, and may still have to send SET TRANSACTION.
+            _ if is_ordinary => format!("{begin}{snapshot}"),
             Some(_) => format!("{begin}; SET LOCAL lock_timeout = {lock_timeout}{snapshot}"),
             None => format!(
                 "{begin}; SELECT pg_backend_pid(), {IS_PREPARED}, \
@@ -90,8 +103,10 @@ impl AtConnection {
             .map(|level| !level.ends_with("COMMITTED"));
         let keeps_snapshot = level.unwrap_or(session.keeps_snapshots);
         let (backend, begun) = (session.backend, clock::now());
-        let tracking = self.pool.undo_tracking().is_installed(self.pooled.get());
-        let tracks_undos = tracking.await?;
+        let tracks_undos = match tracks_undos {
+            Some(known) => known,
+            None => (self.pool.undo_tracking().is_installed(self.pooled.get())).await?,
+        };
         let branch = self.own_branch();
         (branch.own.tracks_undos, branch.own.keeps_snapshot) = (tracks_undos, keeps_snapshot);
         branch.begun = Some(begun);

@@ -95,6 +95,10 @@ pub(in crate::store) struct PgBranchState {
     /// A trigger that the application has allowed may have written rows that are missing from the
     /// undo record.
     pub(super) hides_writes: bool,
+    /// The transaction may have locked a table so that no other session can read it.
+    pub(super) excludes_readers: bool,
+    /// An ordinary transaction may have run TRUNCATE.
+    pub(super) truncates: bool,
     /// The database has migration 0008, so a branch can detect that a row was undone after it was
     /// read.
     pub(super) tracks_undos: bool,

@@ -20,7 +20,15 @@ use super::{
     plan::{INSTALL_CAPTURE, Plan},
     settings::{NAMES_QUERY, Names, restore_names},
 };
-use crate::{at::access, error::Error, store::transaction::watch::Watch};
+use crate::{
+    at::access,
+    error::Error,
+    store::transaction::{ordinary::is_tracking_failure, watch::Watch},
+};
+
+/// The value of `kind` that `accede_capture.take_local` returns when the keys of the written rows
+/// cannot be known.
+pub(super) const BULK: &str = "bulk";
 
 /// Returns a warning if the installed capture still works, but lacks the latest corrections.
 pub(super) async fn outdated(pool: &PgPool) -> Result<Option<&'static str>, sqlx::Error> {
@@ -73,12 +81,15 @@ pub(super) struct Capture {
     restore_names: String,
     /// The capture in the database was installed by an earlier version of Accede.
     is_outdated: bool,
+    /// The transaction is ordinary, so the capture refuses nothing.
+    is_ordinary: bool,
 }
 
 impl Capture {
     fn switch_on(&self) -> &'static str {
         match self.is_outdated {
             true => "SET LOCAL accede.xid = 'library'",
+            false if self.is_ordinary => "SELECT accede_capture.start('local', NULL, false)",
             false => "SELECT accede_capture.start('library', NULL, false)",
         }
     }
@@ -92,14 +103,19 @@ impl AtConnection {
         let is_current = self.pool.current_capture().is_installed(self.pooled.get());
         let mut capture = Capture {
             is_outdated: !is_current.await?,
+            is_ordinary: self.is_ordinary(),
             ..Capture::default()
         };
+        if capture.is_ordinary && capture.is_outdated {
+            self.own_branch().changes.mark_incomplete();
+            return Ok(());
+        }
         let start = AssertSqlSafe(format!("{NAMES_QUERY}; {}", capture.switch_on()));
         let rows = sqlx::raw_sql(start).fetch_all(self.pooled.get()).await?;
         let own = &mut self.own_branch().own;
-        capture.restore_names = match &own.names {
-            Names::OfSession => restore_names(rows.first().ok_or(sqlx::Error::RowNotFound)?)?,
-            Names::Own { restore_sql, .. } => restore_sql.clone(),
+        capture.restore_names = match own.names.restore_sql() {
+            "" => restore_names(rows.first().ok_or(sqlx::Error::RowNotFound)?)?,
+            restore_sql => restore_sql.to_owned(),
         };
         own.capture = Some(capture);
         Ok(())
@@ -109,12 +125,21 @@ impl AtConnection {
     /// not see, such as COPY.
     pub(super) async fn capture_everything(&mut self) -> Result<(), sqlx::Error> {
         let is_on = self.own_branch().own.capture.is_some();
-        if !is_on && !Setup::read(self.pooled.get()).await?.installed {
+        let is_installed = match self.is_ordinary() {
+            _ if is_on => true,
+            true => self.pool.planner().has_capture(self.pooled.get()).await?,
+            false => Setup::read(self.pooled.get()).await?.installed,
+        };
+        if !is_installed && !self.is_ordinary() {
             return Err(Error::Statement {
-                part: "COPY and other statements on sqlx's own connection can be undone only with \
-                       the capture"
-                    .to_owned(),
-                advice: format!("{INSTALL_CAPTURE}, or run them on `&mut *tx`"),
+                part:
+                    "`impl Acquire`, `raw()` and COPY use sqlx's own connection, whose statements \
+                       can be undone only with the capture"
+                        .to_owned(),
+                advice: format!(
+                    "{INSTALL_CAPTURE}, or make the function take `impl PgExecutor` or \
+                     `&mut AtConnection`"
+                ),
             }
             .into());
         }
@@ -122,6 +147,10 @@ impl AtConnection {
         self.take_snapshot().await?;
         let Branch { xid, basis, .. } = self.branch.as_mut().expect("only called for a branch");
         (self.pool.first_reads()).note_source(*xid, basis, access::Names::everything());
+        if !is_installed {
+            self.own_branch().changes.mark_incomplete();
+            return Ok(());
+        }
         self.start_capture().await
     }
 
@@ -151,18 +180,29 @@ impl AtConnection {
         let Some(Capture {
             restore_names,
             is_outdated,
+            is_ordinary,
         }) = &branch.own.capture
         else {
             return Ok(());
         };
         // Run deferred triggers now, so that their writes are captured too.
-        let take = format!(
-            "SET CONSTRAINTS ALL IMMEDIATE; {restore_names}\
-             SELECT kind, content FROM accede_capture.take('library', {}{})",
-            branch.publishes,
-            if *is_outdated { "" } else { ", true" }
-        );
-        branch.own.names = Names::OfSession;
+        let take = match is_ordinary {
+            // Branches can also write the tables that lack the capture.
+            true => format!(
+                "SET CONSTRAINTS ALL IMMEDIATE; SELECT kind, content FROM accede_capture.take_local() \
+                 UNION ALL SELECT '{BULK}', '' FROM accede_capture.written() \
+                 WHERE kind NOT IN ('captured', 'kept', 'locked', 'outbox', 'own')"
+            ),
+            false => format!(
+                "SET CONSTRAINTS ALL IMMEDIATE; {restore_names}\
+                 SELECT kind, content FROM accede_capture.take('library', {}{})",
+                branch.publishes,
+                if *is_outdated { "" } else { ", true" }
+            ),
+        };
+        if !branch.is_ordinary() {
+            branch.own.names = Names::OfSession;
+        }
         let take = sqlx::raw_sql(AssertSqlSafe(take)).fetch_all(self.pooled.get());
         let watch = Watch::new(&self.pool, branch.xid, branch.backend);
         let rows = watch.over(take).await;
@@ -174,6 +214,9 @@ impl AtConnection {
         });
         let kinds: Result<Vec<_>, _> = kinds.collect();
         let kinds = kinds.map_err(Error::database("reading the captured rows"))?;
+        if branch.is_ordinary() {
+            return self.note_touched(branch, &kinds).await;
+        }
         let report = Report::read(&self.pool, &kinds, branch.publishes).await?;
         let (planner, connection) = (self.pool.planner(), self.pooled.get());
         notes::record(planner, connection, &report, branch).await?;
@@ -187,6 +230,28 @@ impl AtConnection {
             {
                 return Err(refusal);
             }
+        }
+        Ok(())
+    }
+
+    /// Adds the keys of the captured rows to those of an ordinary transaction.
+    async fn note_touched(
+        &mut self,
+        branch: &mut Branch,
+        rows: &[(&str, &str)],
+    ) -> Result<(), Error> {
+        if rows.iter().any(|(kind, _)| *kind == BULK) {
+            branch.changes.mark_incomplete();
+            return Ok(());
+        }
+        let touched = async {
+            let report = Report::read(&self.pool, rows, false).await?;
+            notes::touched(self.pool.planner(), self.pooled.get(), &report).await
+        };
+        match touched.await {
+            Ok(touched) => branch.changes.merge_keys(touched),
+            Err(error) if is_tracking_failure(&error) => branch.changes.mark_incomplete(),
+            Err(error) => return Err(error),
         }
         Ok(())
     }

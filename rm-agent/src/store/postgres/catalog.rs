@@ -24,7 +24,7 @@ use crate::{
 use super::triggers::Trigger;
 use constraints::{ValueKind, read_incoming, read_indexes, read_outgoing};
 pub(super) use described::{Described, DescribedColumn, describe};
-pub(super) use functions::{HARMLESS_BUILT_INS, Writes, view_functions, write_effects};
+pub(super) use functions::{HARMLESS_BUILT_INS, Writes, used_by, view_functions, write_effects};
 pub(super) use queries::key_join;
 use queries::{COLUMNS_SQL, TABLE_SQL};
 

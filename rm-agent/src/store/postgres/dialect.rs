@@ -5,13 +5,13 @@ use std::{collections::HashSet, sync::Arc};
 use accede_connect::Login;
 use accede_proto::Xid;
 use futures_util::future::BoxFuture;
-use sqlx::{Postgres, Row as _, postgres::PgArguments};
+use sqlx::{PgConnection, Postgres, Row as _, postgres::PgArguments};
 
 use super::{
     AtConnection, AtPool, Branch, Statement, begin, branch, builder, codes,
     connection::PooledConnection, plan::Plan, pool,
 };
-use crate::store::transaction::modes::Modes;
+use crate::store::transaction::{modes::Modes, ordinary::text::Verb};
 use crate::{
     at::{
         access::Syntax, named::keys::Parameter, postgres::analysis, savepoint::SavepointCommand,
@@ -91,6 +91,14 @@ impl Dialect for Postgres {
         Box::pin(begin::begin_non_branch(pooled, pool, only_reads, modes))
     }
 
+    fn new_branch(pool: &AtPool) -> branch::PgBranchState {
+        let mut own = branch::PgBranchState::default();
+        if pool.has_session_names() {
+            own.names.forget();
+        }
+        own
+    }
+
     fn begin(connection: &mut AtConnection) -> BoxFuture<'_, Result<(), sqlx::Error>> {
         Box::pin(connection.begin_as_branch())
     }
@@ -150,6 +158,9 @@ impl Dialect for Postgres {
     }
 
     fn note_statement(connection: &mut AtConnection, statement: &Statement, plan: &Plan) {
+        if matches!(plan, Plan::Command) {
+            connection.note_table_lock(statement.sql.as_str());
+        }
         connection.note_statement(Some(&statement.sql), plan);
     }
 
@@ -177,6 +188,55 @@ impl Dialect for Postgres {
         })
     }
 
+    fn before_command<'c>(
+        connection: &'c mut AtConnection,
+        statement: &'c Statement,
+        _: Verb,
+    ) -> BoxFuture<'c, Result<(), sqlx::Error>> {
+        connection.before_command(statement);
+        Box::pin(std::future::ready(Ok(())))
+    }
+
+    fn run_unplanned<'c>(
+        connection: &'c mut AtConnection,
+        statement: &'c Statement,
+    ) -> BoxFuture<'c, Result<Option<Vec<Step<Self>>>, Failed>> {
+        Box::pin(async move { Ok(connection.run_unplanned(statement).await?) })
+    }
+
+    fn may_be_undecided<'c>(
+        pool: &'c AtPool,
+        branch: &'c Branch,
+        locks: &'c RowLocks,
+    ) -> BoxFuture<'c, Result<bool, Error>> {
+        Box::pin(pool.may_be_undecided(branch, locks))
+    }
+
+    fn wait_for_tables<'c>(
+        pool: &'c AtPool,
+        connection: &'c mut PgConnection,
+        branch: &'c Branch,
+    ) -> BoxFuture<'c, Result<(), Error>> {
+        Box::pin(async move {
+            // Deferred triggers and foreign keys lock their tables only when they run.
+            let deferred = sqlx::raw_sql("SET CONSTRAINTS ALL IMMEDIATE").execute(&mut *connection);
+            deferred.await.map_err(Error::database("committing"))?;
+            pool.wait_for_locked_tables(connection, branch).await
+        })
+    }
+
+    fn wait_in_advance<'c>(
+        connection: &'c mut AtConnection,
+        _: &'c Statement,
+    ) -> BoxFuture<'c, Result<(), sqlx::Error>> {
+        let branch = connection
+            .branch
+            .as_ref()
+            .expect("only called for a branch");
+        let pool = &connection.pool;
+        Box::pin(async move { Ok(pool.wait_for_all(branch).await?) })
+    }
+
     fn collect<'c>(
         connection: &'c mut AtConnection,
         branch: &'c mut Branch,
@@ -196,11 +256,18 @@ impl Dialect for Postgres {
         branch: &'c mut Branch,
     ) -> BoxFuture<'c, Result<Written, Error>> {
         Box::pin(async move {
-            let written = branch.written(connection.pool.planner()).await?;
+            let mut written = branch.written(connection.pool.planner()).await?;
             let has_record = written.record.is_some();
             branch
                 .check_undone(&connection.pool, &written.locks, has_record)
                 .await?;
+            let (pool, connection) = (&connection.pool, connection.pooled.get());
+            if pool
+                .is_unconcerned(connection, branch, &written.locks)
+                .await?
+            {
+                written.locks = RowLocks::default();
+            }
             Ok(written)
         })
     }
@@ -227,6 +294,17 @@ impl Dialect for Postgres {
             Some(codes::LOCK_NOT_AVAILABLE) => Error::LocalLockTimedOut { source: error }.into(),
             _ => error,
         }
+    }
+
+    fn aborts(error: &sqlx::Error) -> bool {
+        error.as_database_error().is_some()
+    }
+
+    fn needs_autocommit(error: &sqlx::Error) -> bool {
+        matches!(
+            sql_state(error).as_deref(),
+            Some(codes::ACTIVE_SQL_TRANSACTION | codes::INVALID_TRANSACTION_TERMINATION)
+        )
     }
 
     fn refuses_write(error: &sqlx::Error, alone: bool) -> bool {

@@ -4,6 +4,7 @@
 use std::sync::Arc;
 
 use sqlx::Executor as _;
+use tokio::time::timeout;
 
 use super::{AtConnection, Statement, codes, images::image, values::for_table};
 use crate::{
@@ -120,8 +121,21 @@ impl AtConnection {
         // Use another connection: if the values do not fit the columns, the error would abort the
         // branch's local transaction.
         let named = statement.clone().with_images(&query);
-        let found = self.pool.phase_two().fetch_all(named).await;
-        let found = match found {
+        let branch = self.branch.as_ref().expect("only called for a branch");
+        let is_locked = || Error::Table {
+            table: table.display_name(),
+            part: "no other session can read it".to_owned(),
+            advice: "end the transaction that has locked it".to_owned(),
+        };
+        if branch.own.excludes_readers {
+            return Err(is_locked());
+        }
+        // A function may have locked the table in this very transaction.
+        let found = timeout(
+            self.pool.lock_wait(),
+            self.pool.phase_two().fetch_all(named),
+        );
+        let found = match found.await.map_err(|_| is_locked())? {
             Ok(found) => found,
             Err(error) if sql_state(&error).is_some() => {
                 tracing::debug!(%error, query = &*query, "cannot determine the rows that a statement names");
@@ -134,6 +148,6 @@ impl AtConnection {
         };
         let keys = |row| image(row, &mut 1, table).map(|image| named_keys(table, &image));
         let keys: Result<Vec<LockKeys>, sqlx::Error> = found.iter().map(keys).collect();
-        keys.map_err(Error::database("reading a row image"))
+        keys.map_err(Error::own_or_database("reading a row image"))
     }
 }

@@ -15,6 +15,7 @@ mod locking;
 mod messages;
 mod missed;
 mod optional;
+mod ordinary;
 mod own_tables;
 pub(crate) mod phase_two;
 mod plan;

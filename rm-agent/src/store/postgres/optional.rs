@@ -17,6 +17,11 @@ impl OptionalFunction {
         Self { name, part }
     }
 
+    /// Whether the function exists, unless the database must be asked.
+    pub(super) fn known(&self) -> Option<bool> {
+        self.part.known()
+    }
+
     /// Checks whether the function exists.
     pub(super) async fn is_installed(
         &self,

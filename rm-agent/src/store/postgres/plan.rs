@@ -194,6 +194,26 @@ impl Planner {
         Ok(plan)
     }
 
+    /// Like [`plan`](Self::plan), but a statement that a branch must not run, although it writes and
+    /// locks no rows, counts as a read.
+    pub(super) async fn plan_ordinary(
+        &self,
+        sql: &str,
+        connection: &mut PgConnection,
+    ) -> Result<Arc<Plan>, Error> {
+        match self.plan(sql, connection).await {
+            Err(Error::Statement { .. }) if self.planning(connection).spares_rows(sql).await? => {
+                Ok(Arc::new(Plan::Read))
+            }
+            plan => plan,
+        }
+    }
+
+    /// Whether the capture is installed, as of a few seconds ago.
+    pub(super) async fn has_capture(&self, connection: &mut PgConnection) -> Result<bool, Error> {
+        Ok(self.planning(connection).setup().await?.installed)
+    }
+
     /// The metadata of a table that the capture has reported. Fails if its rows cannot be undone.
     pub(super) async fn captured_table(
         &self,

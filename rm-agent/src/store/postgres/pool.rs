@@ -15,8 +15,9 @@ use super::{
     AtPool, Statement,
     codes::is_of_other_session,
     optional::OptionalFunction,
+    ordinary,
     plan::{Planner, RenewalTarget},
-    pooler, start_check, undone,
+    pooler, start_check, undecided, undone,
 };
 use crate::{
     at::postgres::analysis,
@@ -28,7 +29,7 @@ use crate::{
         pool::start_check::in_time,
         reads::NO_UNDO_TRACKING,
         transaction::outcome::NotCommitted,
-        xa::pool::XaState,
+        xa::{Ending, pool::XaState},
     },
 };
 
@@ -45,12 +46,18 @@ pub(in crate::store) struct PgPoolState {
     /// The pool is behind a pooler that does not support prepared statements.
     behind_pooler: bool,
     undo_tracking: OptionalFunction,
+    undecided_search: OptionalFunction,
     current_capture: OptionalFunction,
+    /// Ordinary work has changed a session's search path or role, which may outlast its transaction.
+    has_session_names: AtomicBool,
     has_no_standby_until: Mutex<Option<Instant>>,
 }
 
 const OLD_CAPTURE: &str = "the capture is that of an earlier version, which overlooks some writes \
     that cannot be undone; run `accede schema capture URL`";
+
+const NO_SEARCH: &str = "the database lacks migration 0011, so each ordinary write needs a second \
+    connection; run `accede schema create URL`";
 
 impl PgPoolState {
     pub(super) fn new(
@@ -66,6 +73,8 @@ impl PgPoolState {
             sessions_stay: AtomicBool::new(!behind_pooler),
             behind_pooler,
             undo_tracking: OptionalFunction::new(undone::CHECK, NO_UNDO_TRACKING),
+            undecided_search: OptionalFunction::new(undecided::SEARCH, NO_SEARCH),
+            has_session_names: AtomicBool::new(false),
             current_capture: OptionalFunction::new("accede_capture.start", OLD_CAPTURE),
             has_no_standby_until: Mutex::default(),
         }
@@ -95,6 +104,19 @@ impl AtPool {
 
     pub(super) fn undo_tracking(&self) -> &OptionalFunction {
         &self.own().undo_tracking
+    }
+
+    pub(super) fn undecided_search(&self) -> &OptionalFunction {
+        &self.own().undecided_search
+    }
+
+    /// Whether each transaction must ask which search path and role its session has.
+    pub(super) fn has_session_names(&self) -> bool {
+        self.own().has_session_names.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn note_session_names(&self) {
+        self.own().has_session_names.store(true, Ordering::Relaxed);
     }
 
     pub(super) fn current_capture(&self) -> &OptionalFunction {
@@ -188,15 +210,20 @@ impl AtPool {
             return Ok(false);
         }
         let sql = statement.sql.as_str();
+        let is_ordinary = matches!(kind, Kind::Ordinary);
+        if is_ordinary && ordinary::changes_names(sql) {
+            return Ok(false);
+        }
         let plan = match self.planner().cached_plan(sql) {
-            Some(plan) => Ok(plan),
-            None => {
-                let mut connection = self.acquire_for(kind).await?;
-                self.planner().plan(sql, connection.get()).await
+            Some(plan) if !self.has_session_names() => Ok(plan),
+            _ => {
+                let mut transaction = self.begin_as(kind, Ending::Recorded).await?;
+                transaction.plan_statement(statement).await
             }
         };
         match plan {
             Ok(plan) => Ok(Postgres::only_reads(&plan)),
+            Err(_) if is_ordinary => Ok(false),
             // A statement that cannot be undone may still be read-only; the database will decide.
             Err(Error::Statement { .. } | Error::Table { .. })
                 if matches!(kind, Kind::ReadOnly) =>

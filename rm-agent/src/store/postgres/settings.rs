@@ -35,6 +35,14 @@ impl Names {
         }
     }
 
+    /// Follows a change that the agent will not reverse, so that each name must be looked up anew.
+    pub(super) fn forget(&mut self) {
+        *self = Self::Own {
+            restore_sql: self.restore_sql().to_owned(),
+            planner: None,
+        };
+    }
+
     /// Forgets the planner, because a SET or a savepoint may have changed the search path or role.
     pub(super) fn invalidate_planner(&mut self) {
         if let Self::Own { planner, .. } = self {
@@ -68,7 +76,7 @@ impl AtConnection {
         statement: Statement,
         sets: Sets,
     ) -> Result<Vec<Step>, sqlx::Error> {
-        if sets.names && matches!(self.own_branch().own.names, Names::OfSession) {
+        if sets.names && self.own_branch().own.names.restore_sql().is_empty() {
             let row = self.fetch_row(NAMES_QUERY.to_owned()).await?;
             self.own_branch().own.names = Names::Own {
                 restore_sql: restore_names(&row)?,
@@ -76,12 +84,14 @@ impl AtConnection {
             };
         }
         let steps = statement.run(self.pooled.get(), true, |_| Ok(())).await?;
-        if sets.lock_timeout {
+        if sets.lock_timeout && !self.is_ordinary() {
             self.limit_lock_timeout().await?;
         }
         if sets.names {
             self.own_branch().own.names.invalidate_planner();
-            self.own_planner().await?;
+            if !self.is_ordinary() {
+                self.own_planner().await?;
+            }
         }
         Ok(steps)
     }
@@ -109,7 +119,10 @@ impl AtConnection {
 
     /// The planner for the next statement; `None` if that is the pool's planner.
     pub(super) async fn own_planner(&mut self) -> Result<Option<Arc<Planner>>, Error> {
-        match &self.own_branch().own.names {
+        let Some(branch) = &self.branch else {
+            return Ok(None);
+        };
+        match &branch.own.names {
             Names::OfSession => return Ok(None),
             Names::Own {
                 planner: Some(planner),

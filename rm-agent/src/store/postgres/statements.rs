@@ -14,7 +14,11 @@ use super::{
 use crate::{
     at::statement::Wait,
     error::Error,
-    store::transaction::{missed::NamedRows, watch::Watch},
+    store::transaction::{
+        missed::NamedRows,
+        ordinary::{holds_tracking_failure, is_tracking_failure},
+        watch::Watch,
+    },
 };
 
 /// Counts the rows that the session has written recently; NULL if `track_counts` is off.
@@ -41,19 +45,26 @@ impl AtConnection {
         let watch = self.watch();
         match plan {
             Plan::Read | Plan::Command => {
-                let run = statement.run(self.pooled.get(), true, |_| Ok(()));
+                let run = self
+                    .limited(statement)
+                    .run(self.pooled.get(), true, |_| Ok(()));
                 watch.over(run).await
             }
             Plan::Unparsed(searches) => {
-                let run = statement.clone().run(self.pooled.get(), true, |_| Ok(()));
-                let steps = watch.over(run).await?;
-                Box::pin(self.settle_searches(&statement, searches, row_count(&steps))).await?;
+                let run = self.limited(statement.clone());
+                let steps = watch
+                    .over(run.run(self.pooled.get(), true, |_| Ok(())))
+                    .await?;
+                let settled = self.settle_searches(&statement, searches, row_count(&steps));
+                let settled = Box::pin(settled).await;
+                self.or_wait_for_tables(settled).await?;
                 Ok(steps)
             }
             Plan::Setting(sets) => self.run_setting(statement, *sets).await,
             Plan::Locking { .. } => self.run_locking(&watch, statement, plan).await,
             Plan::Write(plan) => match &plan.referenced {
-                Some(cascade) if self.own_branch().own.capture.is_none() => {
+                // An ordinary write that changes a referenced value waits for its tables instead.
+                Some(cascade) if self.own_branch().own.capture.is_none() && !self.is_ordinary() => {
                     let written = self.write_referenced(statement, plan, cascade).await;
                     written.map_err(|failed| failed.error)
                 }
@@ -63,9 +74,39 @@ impl AtConnection {
                 self.start_capture().await?;
                 Box::pin(self.run_planned(statement, plan)).await
             }
+            Plan::Counted(plan, _) if self.is_ordinary() => {
+                self.own_branch().changes.mark_incomplete();
+                Box::pin(self.run_planned(statement, plan)).await
+            }
             Plan::Counted(plan, function) => {
                 Box::pin(self.run_counted(statement, plan, function)).await
             }
+        }
+    }
+
+    /// Leaves the limit on the number of rows only to a branch's statement.
+    fn limited(&self, statement: Statement) -> Statement {
+        match self.is_ordinary() {
+            true => statement.unlimited(),
+            false => statement,
+        }
+    }
+
+    /// Whether a statement stands although the agent could not look up the rows that it has missed.
+    fn tolerates(&mut self, error: &Error) -> bool {
+        (self.is_ordinary() || self.own_branch().own.excludes_readers) && is_tracking_failure(error)
+    }
+
+    /// Waits for a statement's tables if its missed rows are unknown.
+    async fn or_wait_for_tables<T: Default>(
+        &mut self,
+        result: Result<T, Error>,
+    ) -> Result<T, Error> {
+        match result {
+            Err(error) if self.tolerates(&error) => {
+                self.wait_for_changed_table().await.map(|()| T::default())
+            }
+            result => result,
         }
     }
 
@@ -112,19 +153,18 @@ impl AtConnection {
             return Ok(Vec::new());
         };
         let read = async |this: &mut Self, found: &mut NamedRows| {
-            let branch = this.branch.as_ref().expect("only called for a branch");
             let read = LockingStatement {
-                statement: statement.clone().with_images(sql),
+                statement: this.limited(statement.clone().with_images(sql)),
                 tables,
                 wait: *wait,
             };
-            read.run((this.pooled.get(), watch), &this.pool, branch, found)
-                .await
+            read.run(this, watch, found).await
         };
         let mut found = misses.begin();
         let steps = read(self, &mut found).await?;
         let missed = (&statement, misses, &*tables[0]);
-        if self.settle_missed(missed, &found, *wait).await? {
+        let settled = self.settle_missed(missed, &found, *wait).await;
+        if self.or_wait_for_tables(settled).await? {
             read(self, &mut found).await
         } else {
             Ok(steps)
@@ -140,7 +180,8 @@ impl AtConnection {
         match self.write(watch, statement.clone(), plan).await {
             Ok((steps, found)) => {
                 let missed = (&statement, &plan.misses, &*plan.table);
-                if !self.settle_missed(missed, &found, Wait::Block).await? {
+                let settled = self.settle_missed(missed, &found, Wait::Block).await;
+                if !self.or_wait_for_tables(settled).await? {
                     return Ok(steps);
                 }
                 let (steps, _) = self.write(watch, statement, plan).await?;
@@ -148,8 +189,12 @@ impl AtConnection {
             }
             Err(error) => {
                 if let Some(constraint_failure) = constraint_failure(&error) {
-                    self.settle_constraint_failure(&statement, &plan.table, constraint_failure)
-                        .await?;
+                    let settled =
+                        self.settle_constraint_failure(&statement, &plan.table, constraint_failure);
+                    match settled.await {
+                        Err(error) if self.tolerates(&error) => {}
+                        settled => settled?,
+                    }
                 }
                 Err(error)
             }
@@ -163,19 +208,37 @@ impl AtConnection {
         statement: Statement,
         plan: &WritePlan,
     ) -> Result<(Vec<Step>, NamedRows), sqlx::Error> {
+        let statement = self.limited(statement);
         let branch = self.branch.as_mut().expect("only called for a branch");
-        let records = branch.own.capture.is_none();
+        let (records, is_ordinary) = (branch.own.capture.is_none(), branch.is_ordinary());
         branch.own.hides_writes |= records && plan.hides_writes;
-        if let (true, Some(deletion)) = (records, &plan.deletion) {
-            let (connection, changes) = (self.pooled.get(), &mut branch.changes);
-            let delete = delete(connection, statement, (plan, deletion), changes);
-            return watch.over(Box::pin(delete)).await;
-        }
         let changes = &mut branch.changes;
+        if let (true, Some(deletion)) = (records, &plan.deletion) {
+            let delete = delete(
+                self.pooled.get(),
+                statement.clone(),
+                (plan, deletion),
+                changes,
+            );
+            match watch.over(Box::pin(delete)).await {
+                // These failures come before the DELETE, which then runs in one step.
+                Err(error) if is_ordinary && holds_tracking_failure(&error) => {
+                    changes.mark_incomplete();
+                }
+                deleted => return deleted,
+            }
+        }
         let statement = statement.with_images(&plan.sql);
-        let mut found = plan.misses.begin();
+        let (mut found, mut is_outdated) = (plan.misses.begin(), false);
         let run = statement.run(self.pooled.get(), plan.returns, |row| {
-            let (before, after) = images(row, plan)?;
+            let (before, after) = match images(row, plan) {
+                Err(error) if is_ordinary && holds_tracking_failure(&error) => {
+                    is_outdated = true;
+                    found.add(&plan.table, None);
+                    return Ok(());
+                }
+                images => images?,
+            };
             found.add(&plan.table, before.as_ref().or(after.as_ref()));
             if records {
                 changes
@@ -186,6 +249,10 @@ impl AtConnection {
         });
         let steps = watch.over(run).await?;
         changes.end_statement().map_err(Error::from)?;
+        if is_outdated {
+            changes.mark_incomplete();
+            self.pool.planner().forget();
+        }
         Ok((steps, found))
     }
 }

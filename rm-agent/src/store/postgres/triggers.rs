@@ -60,11 +60,14 @@ impl Trigger {
 
     /// The refusal of a statement that fires the trigger. `what` describes what its function does.
     pub(super) fn refusal(&self, table: &Table, what: &str, advice: &str) -> Error {
-        let Self { name, function, .. } = self;
-        let part = format!("its trigger {name} calls the function {function}, which {what}");
         let allow = self.how_to_allow(table);
         let advice = format!("{advice}; if its effects may outlive a rollback, {allow}");
-        table_refusal(table, part, advice)
+        table_refusal(table, self.describe(what), advice)
+    }
+
+    pub(super) fn describe(&self, what: &str) -> String {
+        let Self { name, function, .. } = self;
+        format!("its trigger {name} calls the function {function}, which {what}")
     }
 
     /// The part of an error's advice that names the builder calls which allow the trigger.

@@ -19,7 +19,10 @@ use crate::{
     store::phase_two::finish::UNDOABLE,
 };
 
-pub(super) const LOOKING: &str = "looking for undecided rows";
+pub(super) use crate::store::transaction::ordinary::LOOKING;
+
+/// The SQL function, from migration 0011, that looks for keys in the undo records.
+pub(super) const SEARCH: &str = "accede_is_undecided";
 
 /// Returns the name of each table in which the session's transaction has looked for rows to write or
 /// lock, followed by the schema and the name under which those rows are recorded.
@@ -29,6 +32,20 @@ FROM pg_catalog.pg_locks l JOIN pg_catalog.pg_class c ON c.oid = l.relation AND 
 JOIN pg_catalog.pg_class root ON root.oid = coalesce(pg_catalog.pg_partition_root(c.oid), c.oid)
 JOIN pg_catalog.pg_namespace n ON n.oid = root.relnamespace
 WHERE l.pid = pg_catalog.pg_backend_pid() AND l.mode IN ('RowShareLock', 'RowExclusiveLock')";
+
+/// Like [`SEARCHED_TABLES`], and with the tables that the transaction may have truncated.
+pub(super) fn locked_tables(truncates: bool) -> String {
+    match truncates {
+        true => SEARCHED_TABLES.replace("IN ('Row", "IN ('AccessExclusiveLock', 'Row"),
+        false => SEARCHED_TABLES.to_owned(),
+    }
+}
+
+/// Reads the result of [`SEARCHED_TABLES`].
+pub(super) fn texts(rows: &[PgRow]) -> Result<Vec<Vec<String>>, sqlx::Error> {
+    let texts = |row: &PgRow| (0..row.len()).map(|column| row.try_get(column)).collect();
+    rows.iter().map(texts).collect()
+}
 
 /// Selects the tables that `sql` names from the result of [`SEARCHED_TABLES`], and returns the
 /// hashes by which undo records list them. If it names none, as with a view, all are selected.
@@ -54,6 +71,12 @@ pub(super) fn has_any(keys: &[i64]) -> String {
          WHERE (k IN (SELECT pg_catalog.unnest('{}'::bigint[]))) IS TRUE)",
         undone::array(keys.iter().copied())
     )
+}
+
+/// The SQL condition that an undo record may concern a write of these keys. One that `orphans` has removed
+/// a key that a branch may reference, which undo records do not show.
+pub(super) fn concerns(keys: &[i64], orphans: bool) -> String {
+    format!("{orphans} OR {}", has_any(keys))
 }
 
 /// The query for the XIDs of the branches that can still be undone and whose undo records meet
@@ -104,10 +127,19 @@ pub(super) async fn wait<F: Future<Output = Result<Vec<i64>, Error>>>(
     Ok(())
 }
 
+/// The error of a transaction that gives way to the undo of `holder`.
+pub(super) fn rolling_back(holder: i64) -> Error {
+    let message = "a global transaction is rolling back, and needs a row that this local \
+                   transaction has locked; retry it";
+    let holder = Xid::from_u64(holder.cast_unsigned());
+    let refused = Refused::new(RefusalCode::HolderRollingBack, message);
+    Refused { holder, ..refused }.into()
+}
+
 fn timed_out(holder: u64, is_search: bool) -> Error {
     let message = match is_search {
         true => format!(
-            "this statement may have missed a row, and Accede cannot tell which, so it waits for \
+            "Accede cannot tell which rows this statement has touched or missed, so it waits for \
              all global transactions that have written its table, and {holder:016x} has not ended; \
              retry it, or write it in more common syntax"
         ),

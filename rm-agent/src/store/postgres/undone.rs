@@ -42,7 +42,8 @@ pub(super) fn row_keys(branch: &Branch, locks: &RowLocks) -> String {
         .iter()
         .chain(locks.escrow.iter().map(|lock| &lock.key));
     let names = table_hashes(&branch.changes);
-    array(rows.map(|key| hash(key)).chain(tables).chain(names))
+    let rows = rows.map(|key| hash(key)).chain(branch.changes.relied_on());
+    array(rows.chain(tables).chain(names))
 }
 
 /// An array of integers, in text format.

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use sqlx::{AssertSqlSafe, Row as _, postgres::PgRow};
+use sqlx::AssertSqlSafe;
 
 use super::{AtConnection, Statement, undecided, undone};
 use crate::{
@@ -64,13 +64,8 @@ impl AtConnection {
         let failed = || Error::database(undecided::LOOKING);
         let rows = sqlx::raw_sql(undecided::SEARCHED_TABLES).fetch_all(self.pooled.get());
         let rows = rows.await.map_err(failed())?;
-        let texts = |row: &PgRow| {
-            (0..row.len())
-                .map(|column| row.try_get::<String, _>(column))
-                .collect()
-        };
-        let searched: Result<Vec<Vec<String>>, sqlx::Error> = rows.iter().map(texts).collect();
-        let tables = Vec::from_iter(undecided::tables_of(sql, &searched.map_err(failed())?));
+        let searched = undecided::texts(&rows).map_err(failed())?;
+        let tables = Vec::from_iter(undecided::tables_of(sql, &searched));
         let pool = self.pool.phase_two();
         let run = |condition: String| async move {
             let query = undecided::query(&condition, false);

@@ -36,6 +36,8 @@ pub(in crate::store) struct SqliteBranchState(Option<Begun>);
 pub(super) struct Begun {
     pub(super) session: Session,
     pub(super) catalog: Arc<Catalog>,
+    /// False once an ordinary transaction knows that no row is undecided.
+    pub(super) is_tracked: bool,
 }
 
 impl SqliteBranchState {
@@ -58,8 +60,15 @@ impl AtConnection {
             .await?;
         let branch = self.own_branch();
         branch.begun = Some(at);
-        branch.own = SqliteBranchState(Some(Begun { session, catalog }));
-        Ok(())
+        branch.own = SqliteBranchState(Some(Begun {
+            session,
+            catalog,
+            is_tracked: true,
+        }));
+        match self.is_ordinary() {
+            true => self.begin_ordinary().await,
+            false => Ok(()),
+        }
     }
 
     /// Updates the capture state after a rollback to a savepoint. The capture log is part of the
@@ -130,7 +139,9 @@ impl AtConnection {
         replaces: bool,
     ) -> Result<Vec<Step>, sqlx::Error> {
         let branch = self.branch.as_mut().expect("only called for a branch");
-        let Begun { session, catalog } = branch.own.begun();
+        let Begun {
+            session, catalog, ..
+        } = branch.own.begun();
         for table in tables {
             let connection = self.pooled.get();
             session.capture.watch(connection, catalog, table).await?;
@@ -156,8 +167,18 @@ impl AtConnection {
 
     /// Returns the row locks and the undo record for the branch's net changes.
     pub(super) async fn written(&mut self, branch: &mut Branch) -> Result<Written, Error> {
+        match self.captured(branch).await {
+            Err(error) if branch.is_ordinary() && !matches!(error, Error::Database { .. }) => {
+                branch.changes.mark_incomplete();
+                Written::new(RowLocks::default(), None)
+            }
+            written => written,
+        }
+    }
+
+    async fn captured(&mut self, branch: &mut Branch) -> Result<Written, Error> {
         let begun = branch.own.begun();
-        if begun.session.capture.log_root.is_none() {
+        if begun.session.capture.log_root.is_none() || !begun.is_tracked {
             return Written::new(RowLocks::default(), None);
         }
         let connection = self.pooled.get();

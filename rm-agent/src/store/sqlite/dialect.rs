@@ -4,13 +4,14 @@ use std::{collections::HashSet, str::FromStr as _, sync::Arc};
 
 use accede_connect::Login;
 use futures_util::future::BoxFuture;
-use sqlx::{Sqlite, sqlite::SqliteConnectOptions};
+use sqlx::{Sqlite, SqliteConnection, sqlite::SqliteConnectOptions};
 
 use super::{
-    AtConnection, AtPool, Branch, CHECK, Statement, branch, builder, capture::LOG_LIMIT, changes,
-    connection::PooledConnection, error_number, plan::Plan, pool, read_only, session, start_check,
+    AtConnection, AtPool, Branch, CHECK, CONSTRAINT, Statement, branch, builder,
+    capture::LOG_LIMIT, changes, connection::PooledConnection, error_number, plan::Plan, pool,
+    read_only, session, start_check,
 };
-use crate::store::transaction::modes::Modes;
+use crate::store::transaction::{keywords::mentions, modes::Modes, ordinary::text::Verb};
 use crate::{
     at::savepoint::SavepointCommand,
     context::Kind,
@@ -24,6 +25,10 @@ use crate::{
         transaction::outcome::{NotCommitted, Outcome},
     },
 };
+
+fn is_log_full(error: &sqlx::Error) -> bool {
+    error_number(error) == Some(CHECK) && error.to_string().contains(LOG_LIMIT)
+}
 
 impl Dialect for Sqlite {
     type Pool = pool::SqlitePoolState;
@@ -71,7 +76,7 @@ impl Dialect for Sqlite {
         match kind {
             Kind::Plain => None,
             Kind::ReadOnly => Some(pool.reads()),
-            Kind::Checked(_) | Kind::Branch(_) => Some(pool.branches()),
+            Kind::Ordinary | Kind::Checked(_) | Kind::Branch(_) => Some(pool.branches()),
         }
     }
 
@@ -143,7 +148,60 @@ impl Dialect for Sqlite {
         statement: Statement,
         plan: &'c Plan,
     ) -> BoxFuture<'c, Result<Vec<Step<Self>>, Failed>> {
-        Box::pin(async move { Ok(connection.run_planned(statement, plan).await?) })
+        Box::pin(async move {
+            match connection.run_planned(statement, plan).await {
+                Err(error) if connection.is_ordinary() && is_log_full(&error) => Err(Failed {
+                    error: Self::explain(error),
+                    alone: true,
+                }),
+                steps => Ok(steps?),
+            }
+        })
+    }
+
+    /// Functions cannot write on SQLite.
+    fn is_read_by_text(statement: &Statement) -> Option<bool> {
+        let writes = ["DELETE", "INSERT", "INTO", "UPDATE"];
+        Some(!mentions(statement.sql.as_str(), &writes))
+    }
+
+    fn before_command<'c>(
+        connection: &'c mut AtConnection,
+        _: &'c Statement,
+        verb: Verb,
+    ) -> BoxFuture<'c, Result<(), sqlx::Error>> {
+        match verb {
+            Verb::Definition | Verb::Script => Box::pin(connection.before_definition()),
+            _ => Box::pin(std::future::ready(Ok(()))),
+        }
+    }
+
+    fn run_unplanned<'c>(
+        connection: &'c mut AtConnection,
+        statement: &'c Statement,
+    ) -> BoxFuture<'c, Result<Option<Vec<Step<Self>>>, Failed>> {
+        Box::pin(async move {
+            if Self::is_read_by_text(statement) != Some(true) {
+                connection.run_rest_unplanned().await?;
+            }
+            Ok(None)
+        })
+    }
+
+    fn wait_for_tables<'c>(
+        pool: &'c AtPool,
+        connection: &'c mut SqliteConnection,
+        _: &'c Branch,
+    ) -> BoxFuture<'c, Result<(), Error>> {
+        Box::pin(pool.wait_for_all(connection, true))
+    }
+
+    fn wait_in_advance<'c>(
+        connection: &'c mut AtConnection,
+        _: &'c Statement,
+    ) -> BoxFuture<'c, Result<(), sqlx::Error>> {
+        let (pool, connection) = (&connection.pool, connection.pooled.get());
+        Box::pin(async move { Ok(pool.wait_for_all(connection, false).await?) })
     }
 
     /// Excludes a row that the agent itself has written from the count of changed rows, which the
@@ -170,11 +228,18 @@ impl Dialect for Sqlite {
     }
 
     fn explain(error: sqlx::Error) -> sqlx::Error {
-        match error_number(&error) {
-            _ if session::is_locked(&error) => Error::LocalLockTimedOut { source: error }.into(),
-            Some(CHECK) if error.to_string().contains(LOG_LIMIT) => changes::too_many_rows().into(),
-            _ => error,
+        if session::is_locked(&error) {
+            Error::LocalLockTimedOut { source: error }.into()
+        } else if is_log_full(&error) {
+            changes::too_many_rows().into()
+        } else {
+            error
         }
+    }
+
+    /// A constraint, or `SQLITE_ERROR`, which covers mistakes in the text.
+    fn continues_after(error: &sqlx::Error) -> bool {
+        error_number(error).is_some_and(|number| matches!(number & 0xff, 1 | CONSTRAINT))
     }
 
     fn refuses_write(error: &sqlx::Error, _: bool) -> bool {

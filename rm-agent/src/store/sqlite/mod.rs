@@ -15,6 +15,7 @@ mod connection;
 mod dialect;
 mod identity;
 mod missed;
+mod ordinary;
 mod own_tables;
 pub(crate) mod phase_two;
 mod plan;

@@ -14,7 +14,11 @@ use super::{
 };
 use crate::{
     context::Kind,
-    store::{dialect::Steps, planning::allowed::Allowed, pool::cache::ConnectionCache},
+    store::{
+        dialect::{Dialect as _, Steps},
+        planning::allowed::Allowed,
+        pool::cache::ConnectionCache,
+    },
 };
 
 /// The SQLite-specific part of a pool.
@@ -69,6 +73,7 @@ impl AtPool {
         let runs_direct = match kind {
             Kind::Plain => true,
             Kind::ReadOnly => return Ok(Either::Left(self.read(statement))),
+            Kind::Ordinary => Sqlite::is_read_by_text(&statement) == Some(true),
             Kind::Checked(_) | Kind::Branch(_) => self.only_reads(&statement, kind).await?,
         };
         Ok(if runs_direct {

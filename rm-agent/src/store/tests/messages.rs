@@ -288,7 +288,7 @@ pub(super) async fn saga_step_message_is_sent_without_waiting_for_the_decision<D
     assert_eq!(status.expect("its row"), Status::Running);
     tx.publish(placed(1)).await.expect("written");
     let done = Some(Status::Confirmed);
-    let closed = f.pool.close(&mut tx, key(1), done, None).await;
+    let closed = f.pool.close_fence(&mut tx, key(1), done, None).await;
     closed.expect("commits");
     f.execute("UPDATE accede_fence SET status = 2").await;
     assert_eq!(f.outbox().await, [("1".to_owned(), Disposition::Send)]);

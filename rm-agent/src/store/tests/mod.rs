@@ -26,6 +26,7 @@ mod leases;
 mod lock_waits;
 mod messages;
 mod narrow;
+pub(super) mod ordinary;
 mod outbox_rows;
 mod pairs;
 pub(super) mod proof;
@@ -51,6 +52,7 @@ const STOCK: &str = "
 CREATE TABLE stock (product INTEGER PRIMARY KEY, count INTEGER NOT NULL, code VARCHAR(20) UNIQUE);
 INSERT INTO stock VALUES (1, 10, 'a'), (2, 20, 'b'), (3, 30, NULL);";
 
+use ordinary::compared;
 use xa::{beside_at, interrupted, open, prepared};
 
 /// Instantiates generic test functions as tests for one database.
@@ -104,6 +106,16 @@ macro_rules! everywhere {
                 canceled_lock_check_rolls_back_the_write,
                 rows_rolled_back_to_a_savepoint_are_not_lock_checked,
             }
+            ordinary {
+                ordinary_write_asks_the_coordinator_only_about_undecided_rows,
+                ordinary_write_waits_for_undecided_keys_and_references,
+                ordinary_write_may_change_any_number_of_rows,
+                ordinary_write_with_unknown_rows_waits_for_its_tables,
+                commit_in_a_text_waits_for_undecided_rows,
+                ordinary_transaction_survives_migrations,
+                read_on_an_acquired_connection_streams,
+            }
+            compared { generated_ordinary_work_gets_the_answers_of_sqlx }
             leases {
                 one_contender_gets_the_lease_and_tokens_increase,
                 lease_names_are_validated_and_compared_exactly,
@@ -228,6 +240,10 @@ macro_rules! on_servers {
             }
             branch {
                 select_for_update_checks_global_row_locks,
+            }
+            ordinary {
+                ordinary_locking_read_returns_only_decided_rows,
+                ordinary_write_of_an_undone_value_is_refused,
             }
             cancelled {
                 branch_is_doomed_if_its_commit_response_is_lost,

@@ -1,10 +1,12 @@
 //! A connection without a transaction, on which each statement commits by itself.
 
-use futures_util::{StreamExt as _, TryStreamExt as _, future::BoxFuture, stream};
+use futures_util::{TryStreamExt as _, future::BoxFuture};
 
 use super::{
     AtConnection, AtTransaction, State,
     branch::Branch,
+    modes::Modes,
+    ordinary::replay,
     retry::Retry,
     savepoint::{AtSavepoint, Savepoints},
     statement::Statement,
@@ -22,7 +24,8 @@ use crate::{
 /// `&mut *connection`.
 ///
 /// Each statement commits by itself. Inside a global transaction it is its own branch, and its rows
-/// are read before the first one is returned.
+/// are read before the first one is returned. Outside one, that holds only for writes and locking
+/// reads.
 #[derive(Debug)]
 pub struct AtPoolConnection<DB: Dialect>(Box<AtConnection<DB>>);
 
@@ -40,6 +43,15 @@ impl<DB: Dialect> AtPoolConnection<DB> {
     /// Fails if the connection is lost.
     pub async fn begin(&mut self) -> Result<AtSavepoint<'_, DB>, sqlx::Error> {
         self.0.begin().await
+    }
+
+    /// Closes the connection instead of returning it to the pool, which ends its session.
+    ///
+    /// # Errors
+    /// Never. The signature is that of sqlx's method.
+    pub async fn close(mut self) -> Result<(), sqlx::Error> {
+        self.0.pooled.close().await;
+        Ok(())
     }
 }
 
@@ -71,6 +83,7 @@ impl<DB: Dialect> AtConnection<DB> {
             self.pooled = self.pool.acquire_for(kind).await?;
         }
         (self.kind, self.state) = (kind, State::Idle);
+        (self.modes, self.is_aborted) = (Modes::default(), false);
         self.branch = Branch::new(kind, &self.pool, Ending::Recorded);
         self.savepoints = Savepoints::new(DB::SAVEPOINTS_REPLACE);
         self.writes = Writes::of_transaction(kind);
@@ -90,7 +103,12 @@ impl<DB: Dialect> AtConnection<DB> {
 
     /// Commits the local transaction and keeps the connection for further statements.
     pub(in crate::store) async fn commit_keeping_connection(&mut self) -> Result<(), sqlx::Error> {
-        self.finish().await.inspect(|()| self.state = State::Idle)
+        let committed = self.finish().await;
+        // A refused commit has rolled back, and must not cost the application its session.
+        if committed.is_ok() || self.is_ordinary() && self.pooled.is_clean() {
+            self.state = State::Idle;
+        }
+        committed
     }
 
     /// Runs a statement in autocommit mode. Boxed, because it is recursive and would enlarge the
@@ -105,17 +123,28 @@ impl<DB: Dialect> AtConnection<DB> {
                 self.forget_session();
                 return Ok(self.pooled.fetch_many(statement));
             }
-            let is_locking = matches!(kind, Kind::Branch(_) | Kind::Checked(_));
-            let mut retry = Retry::new(kind.lock_wait_limit(self.pool.lock_wait()));
-            loop {
-                match self.run_in_own_transaction(statement.clone()).await {
-                    Err(error) if is_locking && retry.may_retry(&error) => {
-                        retry.pause(Some(&error)).await;
-                    }
-                    steps => return Ok(stream::iter(steps?.into_iter().map(Ok)).boxed()),
-                }
+            if self.is_ordinary() {
+                return self.start_ordinary_alone(statement).await;
             }
+            self.run_with_retries(&statement).await.map(replay::<DB>)
         })
+    }
+
+    /// Runs a statement in its own transaction, and retries after transient refusals.
+    pub(super) async fn run_with_retries(
+        &mut self,
+        statement: &Statement<DB>,
+    ) -> Result<Vec<Step<DB>>, sqlx::Error> {
+        let is_locking = self.branch.is_some();
+        let mut retry = Retry::new(self.kind.lock_wait_limit(self.pool.lock_wait()));
+        loop {
+            match self.run_in_own_transaction(statement.clone()).await {
+                Err(error) if is_locking && retry.may_retry(&error) => {
+                    retry.pause(Some(&error)).await;
+                }
+                steps => return steps,
+            }
+        }
     }
 
     async fn run_in_own_transaction(

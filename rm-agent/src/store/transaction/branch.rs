@@ -30,7 +30,7 @@ pub(in crate::store) struct Branch<DB: Dialect> {
     /// `None` for a local transaction outside a global one, which only checks row locks.
     pub(in crate::store) xid: Option<Xid>,
     pub(in crate::store) ending: Ending,
-    pub(super) kind: Kind,
+    pub(in crate::store) kind: Kind,
     started: Instant,
     /// The pool's lock timeout.
     lock_wait: Duration,
@@ -45,6 +45,8 @@ pub(in crate::store) struct Branch<DB: Dialect> {
     pub(in crate::store) publishes: bool,
     /// The branch has changed a value that a foreign key with an ON UPDATE action references.
     pub(in crate::store) changed_referenced: bool,
+    /// The transaction is ordinary, and runs all further statements without a plan.
+    pub(in crate::store) plans_nothing: bool,
     pub(in crate::store) own: DB::Branch,
 }
 
@@ -54,6 +56,7 @@ impl<DB: Dialect> Branch<DB> {
     pub(in crate::store) fn new(kind: Kind, pool: &AtPool<DB>, ending: Ending) -> Option<Self> {
         let changes = match (kind, ending) {
             (Kind::Plain | Kind::ReadOnly, _) => return None,
+            (Kind::Ordinary, _) => Changes::lenient(),
             (Kind::Checked(_), _) | (_, Ending::Prepared) => Changes::locks_only(),
             (Kind::Branch(_), Ending::Recorded) => {
                 let changes = Changes::default().narrow(!pool.full_images());
@@ -77,8 +80,13 @@ impl<DB: Dialect> Branch<DB> {
             turns: LocalTurns::default(),
             publishes: false,
             changed_referenced: false,
-            own: DB::Branch::default(),
+            plans_nothing: false,
+            own: DB::new_branch(pool),
         })
+    }
+
+    pub(in crate::store) fn is_ordinary(&self) -> bool {
+        matches!(self.kind, Kind::Ordinary)
     }
 
     /// The timeout for a lock wait that begins now. Work and earlier waits do not shorten it, except
@@ -132,9 +140,8 @@ impl<DB: Dialect> Branch<DB> {
         };
         let registrar = Arc::clone(pool.registrar());
         let sent = clock::now();
-        let mut registered = registrar
-            .register_sharing(registration, locks.shared)
-            .await?;
+        let request = registrar.register_sharing(registration, locks.shared);
+        let mut registered = pool.ask_coordinator(self.kind, request).await?;
         registered.give_up = registered.give_up.min(limits::COMMIT_WITHIN);
         let outcome = Outcome::new(registrar, xid, registered.branch);
         let joined = Joined {

@@ -6,12 +6,11 @@ use futures_util::future::BoxFuture;
 
 use super::{AtConnection, State};
 use crate::{
-    at::statement::Wait,
-    error::{Error, is_retryable},
+    error::{Error, is_retryable, sqlx_form},
     registrar::RowLocks,
     store::{
         dialect::{Dialect, Written},
-        transaction::{branch::Branch, lock_check::LockCheck, state::CANCELLED, turns::LocalTurns},
+        transaction::{branch::Branch, state::CANCELLED, turns::LocalTurns},
         xa::Ending,
     },
 };
@@ -32,12 +31,13 @@ impl<DB: Dialect> AtConnection<DB> {
             let running = self.writes.commit();
             let result = self.commit_if_open().await;
             running.end_commit(result.as_ref().err());
-            result
+            result.map_err(sqlx_form::for_application)
         })
     }
 
     async fn commit_if_open(&mut self) -> Result<(), sqlx::Error> {
         self.roll_back_dropped().await?;
+        self.writes.break_if_spoiled(&mut self.state);
         match std::mem::replace(&mut self.state, State::Busy) {
             State::Idle => return Ok(()),
             State::Open => {}
@@ -45,10 +45,14 @@ impl<DB: Dialect> AtConnection<DB> {
                 self.pooled.interrupt();
                 return Err(self.refuse_broken(CANCELLED).await);
             }
+            // As with sqlx, whose COMMIT such a transaction answers with a rollback.
+            State::Broken(_) if self.is_aborted && sqlx_form::is_on() => {
+                return self.pooled.roll_back().await;
+            }
             State::Broken(reason) => return Err(self.refuse_broken(&reason).await),
         }
         let result = match self.branch.take() {
-            None => self.end_locally(false).await,
+            None => self.end_locally().await,
             Some(mut branch) => {
                 let finished = self.finish_branch(&mut branch).await;
                 finished.inspect_err(|error| branch.note_failure(&self.pool, error))
@@ -71,8 +75,8 @@ impl<DB: Dialect> AtConnection<DB> {
         .into()
     }
 
-    async fn end_locally(&mut self, is_branch: bool) -> Result<(), sqlx::Error> {
-        let commit = DB::commit_text(&mut self.pooled, is_branch);
+    async fn end_locally(&mut self) -> Result<(), sqlx::Error> {
+        let commit = DB::commit_text(&mut self.pooled, self.kind);
         self.send_after_deferred(commit).await?;
         self.pooled.clean();
         Ok(())
@@ -106,16 +110,12 @@ impl<DB: Dialect> AtConnection<DB> {
         branch: &Branch<DB>,
         locks: RowLocks,
     ) -> Result<(), sqlx::Error> {
-        let check = LockCheck {
-            pool: &self.pool,
-            branch,
-            wait: Wait::Block,
-        };
-        if let Err(error) = check.all(locks).await {
+        let waited = branch.wait_for_written((&self.pool, &mut self.pooled), locks);
+        if let Err(error) = waited.await {
             let _ = self.pooled.roll_back().await;
             return Err(error.into());
         }
-        self.end_locally(true).await
+        self.end_locally().await
     }
 
     async fn commit_branch(

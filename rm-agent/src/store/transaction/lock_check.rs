@@ -52,8 +52,7 @@ impl<DB: Dialect> LockCheck<'_, DB> {
         let mut held = BTreeSet::new();
         let mut parts: Vec<_> = std::iter::once(0..rows.len()).collect();
         while let Some(part) = parts.pop() {
-            let keys: BTreeSet<LockKey> = rows[part.clone()].iter().flatten().cloned().collect();
-            match self.check_exclusive(keys).await {
+            match self.all(locks_of(&rows[part.clone()])).await {
                 Ok(()) => {}
                 Err(Error::Refused(refused)) if self.wait == Wait::Skip && is_held(&refused) => {
                     if part.len() == 1 {
@@ -70,43 +69,46 @@ impl<DB: Dialect> LockCheck<'_, DB> {
         Ok(held)
     }
 
-    /// Checks all rows that a local transaction has changed or relies on.
+    /// Checks all rows that a local transaction has changed or relies on. An ordinary one asks the
+    /// coordinator only if an undo record may have one of them.
     pub(in crate::store) async fn all(&self, locks: RowLocks) -> Result<(), Error> {
-        self.check_exclusive(locks.exclusive).await?;
-        if let Some(check) = self.request(locks.shared)? {
-            self.pool.registrar().check_shared_locks(check).await?;
+        let Self { pool, branch, .. } = self;
+        if locks.is_empty()
+            || branch.is_ordinary() && !DB::may_be_undecided(pool, branch, &locks).await?
+        {
+            return Ok(());
+        }
+        for keys in locks.exclusive.chunks(limits::MAX_ROW_LOCKS) {
+            let check = pool.registrar().check_locks(self.request(keys));
+            pool.ask_coordinator(branch.kind, check).await?;
+        }
+        for keys in locks.shared.chunks(limits::MAX_ROW_LOCKS) {
+            let check = pool.registrar().check_shared_locks(self.request(keys));
+            pool.ask_coordinator(branch.kind, check).await?;
         }
         Ok(())
     }
 
-    /// Checks these exclusive row locks.
-    async fn check_exclusive(&self, keys: impl IntoIterator<Item = LockKey>) -> Result<(), Error> {
-        if let Some(check) = self.request(keys.into_iter().collect())? {
-            self.pool.registrar().check_locks(check).await?;
-        }
-        Ok(())
-    }
-
-    fn request(&self, keys: Vec<LockKey>) -> Result<Option<RowCheck>, Error> {
-        if keys.is_empty() {
-            return Ok(None);
-        }
-        if keys.len() > limits::MAX_ROW_LOCKS {
-            return Err(Error::TooLarge {
-                what: format!("the number of row locks to check ({})", keys.len()),
-                limit: limits::MAX_ROW_LOCKS,
-            });
-        }
+    fn request(&self, keys: &[LockKey]) -> RowCheck {
         let wait_limit = match self.wait {
             Wait::Block => self.branch.wait_limit(),
             Wait::Fail | Wait::Skip => Duration::ZERO,
         };
-        Ok(Some(RowCheck {
+        RowCheck {
             xid: self.branch.xid,
             resource: self.pool.resource().into(),
-            row_locks: keys,
+            row_locks: keys.to_vec(),
             wait_limit,
-        }))
+        }
+    }
+}
+
+/// The row locks of the rows that a locking read has returned.
+pub(in crate::store) fn locks_of(rows: &[Vec<LockKey>]) -> RowLocks {
+    let keys: BTreeSet<LockKey> = rows.iter().flatten().cloned().collect();
+    RowLocks {
+        exclusive: keys.into_iter().collect(),
+        ..RowLocks::default()
     }
 }
 

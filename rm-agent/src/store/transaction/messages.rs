@@ -17,6 +17,7 @@ impl<DB: OwnTables> AtConnection<DB> {
     /// branch's undo record determines whether it is sent.
     pub(crate) async fn write_message(&mut self, row: NewRow<'_>) -> Result<(), sqlx::Error> {
         self.roll_back_dropped().await?;
+        self.writes.check_age()?;
         if self.branch.is_none() {
             return self.write_message_non_branch(row).await;
         }

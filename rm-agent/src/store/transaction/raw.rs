@@ -3,14 +3,30 @@
 use futures_util::future::BoxFuture;
 use sqlx::{Acquire, Connection as _, Transaction};
 
-use super::{AtConnection, AtTransaction, State, nesting, savepoint::AtSavepoint};
+use super::{
+    AtConnection, AtTransaction, State, nesting, ordinary::holds_tracking_failure,
+    savepoint::AtSavepoint,
+};
 use crate::{context::Kind, error::Error, store::dialect::Dialect};
+
+/// The refusal on a database that has no capture.
+pub(in crate::store) fn unrecorded() -> Error {
+    Error::Statement {
+        part: "`impl Acquire` and `raw()` use sqlx's own connection, whose statements cannot be \
+                   undone on this database"
+            .to_owned(),
+        advice: "make the function take `&mut AtConnection` or `impl Executor` instead of \
+                     `impl Acquire` or sqlx's connection"
+            .to_owned(),
+    }
+}
 
 impl<DB: Dialect> AtConnection<DB> {
     /// Returns sqlx's own connection, for functions that take `&mut PgConnection`.
     ///
     /// The agent does not see the statements on it. In a branch, this therefore needs PostgreSQL with
-    /// the capture installed, which records their changes. Never send `COMMIT` on it. A transaction
+    /// the capture installed, which records their changes. Work without an XID needs nothing. Never
+    /// send `COMMIT` on it. A transaction
     /// that you begin on it is a savepoint.
     ///
     /// # Errors
@@ -34,6 +50,11 @@ impl<DB: Dialect> AtConnection<DB> {
                 self.begin_branch().await?;
             }
             match DB::record_everything(self).await {
+                // Without a record of its rows, the commit waits for their tables.
+                Err(error) if self.is_ordinary() && holds_tracking_failure(&error) => {
+                    self.state = State::Open;
+                    self.own_branch().changes.mark_incomplete();
+                }
                 Err(error) if Error::from_sqlx(&error).is_none() => {
                     return Err(self.fail_with(error));
                 }
@@ -49,12 +70,19 @@ impl<DB: Dialect> AtConnection<DB> {
     }
 
     async fn raw_without_transaction(&mut self) -> Result<&mut DB::Connection, sqlx::Error> {
-        if !matches!(self.reset().await?, Kind::Plain) {
-            return Err(Error::Statement {
-                part: "sqlx's own connection would commit behind the agent's back".to_owned(),
-                advice: "begin a transaction, and pass `&mut *tx`".to_owned(),
+        const REASON: &str = "`impl Acquire`, `raw()` and COPY use sqlx's own connection, which would \
+                              commit behind the agent's back";
+        const ADVICE: &str = "begin a transaction, and pass `&mut *tx`";
+        match self.reset().await? {
+            Kind::Plain => {}
+            Kind::Ordinary => {
+                let message = format!("{REASON}; {ADVICE}, or run a migration on `pool.plain()`");
+                return Err(Error::Configuration(message).into());
             }
-            .into());
+            _ => {
+                let (part, advice) = (REASON.to_owned(), ADVICE.to_owned());
+                return Err(Error::Statement { part, advice }.into());
+            }
         }
         self.forget_session();
         nesting::leave_now::<DB>(self.pooled.get()).await?;

@@ -2,13 +2,10 @@
 
 use std::sync::Arc;
 
-use futures_util::{
-    StreamExt as _, TryStreamExt as _,
-    stream::{self, BoxStream},
-};
+use futures_util::{StreamExt as _, TryStreamExt as _, stream::BoxStream};
 use sqlx::Either;
 
-use super::{AtConnection, State, statement::Statement};
+use super::{AtConnection, State, ordinary::replay, statement::Statement};
 use crate::at::access::Syntax;
 use crate::{
     error::{Error, is_retryable},
@@ -29,24 +26,38 @@ impl<DB: Dialect> AtConnection<DB> {
         if self.branch.is_none() {
             return self.start_non_branch(statement).await;
         }
+        if self.is_ordinary() {
+            return self.start_ordinary(statement).await;
+        }
         let statement = self.normalize(statement).await?;
         if let Some(command) = DB::read_savepoint(statement.sql.as_str()) {
             let done = self.run_savepoint(command).await?;
-            return Ok(stream::iter([Ok(Either::Left(done))]).boxed());
+            return Ok(replay::<DB>(vec![Either::Left(done)]));
         }
         if let Some(pieces) = statement.split(DB::split) {
-            let steps = self.run_pieces(pieces).await?;
-            return Ok(stream::iter(steps.into_iter().map(Ok)).boxed());
+            return self.run_pieces(pieces).await.map(replay::<DB>);
         }
         self.begin_if_needed_to_plan().await?;
+        let plan = self.prepare(&statement).await?;
+        if DB::only_reads(&plan) {
+            return Ok(self.read(statement));
+        }
+        self.run_plan(statement, &plan).await.map(replay::<DB>)
+    }
+
+    /// Plans a statement, waits for its turns, and begins the local transaction if necessary.
+    pub(super) async fn prepare(
+        &mut self,
+        statement: &Statement<DB>,
+    ) -> Result<Arc<DB::Plan>, sqlx::Error> {
         let was = self.usable()?;
-        let plan = self.plan(&statement, &was).await?;
+        let plan = self.plan(statement, &was).await?;
         if !DB::only_reads(&plan) {
             let begun = self.writes.begin_work();
             begun.inspect_err(|_| self.state = was.clone())?;
         }
-        let names = self.take_turns(&statement, &plan).await;
-        DB::note_statement(self, &statement, &plan);
+        let names = self.take_turns(statement, &plan).await;
+        DB::note_statement(self, statement, &plan);
         if was == State::Idle {
             self.begin_branch().await?;
         }
@@ -57,11 +68,17 @@ impl<DB: Dialect> AtConnection<DB> {
         if let Some((names, branch)) = names.zip(self.branch.as_mut()) {
             (self.pool.first_reads()).note_source(branch.xid, &mut branch.basis, names);
         }
-        if DB::only_reads(&plan) {
-            return Ok(self.read(statement));
-        }
+        Ok(plan)
+    }
+
+    /// Runs a statement that writes or locks, after [`prepare`](Self::prepare).
+    pub(super) async fn run_plan(
+        &mut self,
+        statement: Statement<DB>,
+        plan: &DB::Plan,
+    ) -> Result<Vec<Step<DB>>, sqlx::Error> {
         let sql = statement.sql.clone();
-        match DB::run(self, statement, &plan).await {
+        match DB::run(self, statement, plan).await {
             Ok(steps) => {
                 self.state = State::Open;
                 let mut results = steps.iter().filter_map(|step| step.as_ref().left());
@@ -70,21 +87,25 @@ impl<DB: Dialect> AtConnection<DB> {
                 {
                     self.own_branch().turns.note_no_rows();
                 }
-                Ok(stream::iter(steps.into_iter().map(Ok)).boxed())
+                Ok(steps)
             }
-            Err(Failed { error, alone }) => {
-                DB::learn(&self.pool, &error);
-                let error = if alone {
-                    self.state = State::Open;
-                    self.retryable = false;
-                    error
-                } else {
-                    self.fail_with(error)
-                };
+            Err(failed) => {
+                let error = self.note_failed(failed);
                 self.writes.note_failed_plan(sql.as_str(), &error);
                 Err(error)
             }
         }
+    }
+
+    /// Records what a statement's failure means for the transaction, and returns the caller's error.
+    pub(super) fn note_failed(&mut self, Failed { error, alone }: Failed) -> sqlx::Error {
+        DB::learn(&self.pool, &error);
+        if !(alone || self.is_ordinary() && DB::continues_after(&error)) {
+            return self.fail_with(error);
+        }
+        self.state = State::Open;
+        self.retryable = false;
+        error
     }
 
     /// Runs a statement outside a branch, without analyzing it.
@@ -149,6 +170,13 @@ impl<DB: Dialect> AtConnection<DB> {
                 }
             }
         }
+        self.run_each(pieces).await
+    }
+
+    pub(super) async fn run_each(
+        &mut self,
+        pieces: Vec<Statement<DB>>,
+    ) -> Result<Vec<Step<DB>>, sqlx::Error> {
         let mut steps = Vec::new();
         for piece in pieces {
             let started: BoxStream<'_, _> = Box::pin(self.start(piece)).await?;
@@ -169,6 +197,12 @@ impl<DB: Dialect> AtConnection<DB> {
         match watch.over(planning).await {
             Ok(plan) => Ok(plan),
             Err(error) => match Error::from_sqlx(&error) {
+                // The database answers the statement itself, with the error that the application knows.
+                None if self.is_ordinary() && self.survives(was, &error) => {
+                    self.state = was.clone();
+                    let (part, advice) = (error.to_string(), String::new());
+                    Err(Error::Statement { part, advice }.into())
+                }
                 None | Some(Error::Database { .. }) => Err(self.fail_with(error)),
                 // The statement was refused before it ran, so the transaction can continue.
                 Some(_) => {
@@ -179,9 +213,20 @@ impl<DB: Dialect> AtConnection<DB> {
         }
     }
 
+    /// Whether a transaction in this state can go on after an error of the database.
+    fn survives(&self, state: &State, error: &sqlx::Error) -> bool {
+        let is_answer = error.as_database_error().is_some() && !DB::is_lost(error);
+        *state == State::Idle && is_answer || self.goes_on_after(error)
+    }
+
+    /// Whether the open transaction can go on after a statement that has failed with this error.
+    pub(super) fn goes_on_after(&self, error: &sqlx::Error) -> bool {
+        DB::is_statement_level_error(error) || self.is_ordinary() && DB::continues_after(error)
+    }
+
     /// Plans a statement. The connection may have died while in the pool, and is replaced if no
     /// work has been done on it yet (`idle`).
-    async fn plan_renewing(
+    pub(super) async fn plan_renewing(
         &mut self,
         statement: &Statement<DB>,
         idle: bool,

@@ -1,5 +1,7 @@
 //! Savepoints in a local transaction, and the branch state that they roll back.
 
+use futures_util::future::BoxFuture;
+
 use super::{AtConnection, state::State, statement::Statement, writes::Writes};
 use crate::at::{
     savepoint::SavepointCommand,
@@ -123,6 +125,25 @@ impl<DB: Dialect> AtConnection<DB> {
         })
     }
 
+    /// Runs `work` after [`begin`](Self::begin), and commits if it returns `Ok`. Otherwise it rolls
+    /// back.
+    ///
+    /// # Errors
+    /// The error of `work` or of the commit.
+    pub async fn transaction<F, T, E>(&mut self, work: F) -> Result<T, E>
+    where
+        F: for<'t> FnOnce(&'t mut AtSavepoint<'_, DB>) -> BoxFuture<'t, Result<T, E>>,
+        E: From<sqlx::Error>,
+    {
+        let mut transaction = self.begin().await?;
+        let result = work(&mut transaction).await;
+        match result {
+            Ok(_) => transaction.commit().await?,
+            Err(_) => transaction.rollback().await?,
+        }
+        result
+    }
+
     /// Sets, releases or rolls back to a savepoint. A rollback is also allowed after a failure, and
     /// discards whatever the failed or canceled statement did.
     pub(in crate::store) async fn run_savepoint(
@@ -130,7 +151,7 @@ impl<DB: Dialect> AtConnection<DB> {
         command: SavepointCommand,
     ) -> Result<DB::QueryResult, sqlx::Error> {
         let returns = matches!(command, SavepointCommand::RollBackTo(_));
-        let was_open = self.state == State::Open;
+        let was_open = self.state == State::Open || self.state == State::Idle && self.is_ordinary();
         self.pooled.note_interruption(&self.state);
         match std::mem::replace(&mut self.state, State::Busy) {
             State::Open => {}
@@ -143,6 +164,8 @@ impl<DB: Dialect> AtConnection<DB> {
             State::Broken(_) | State::Busy if returns && !self.savepoints.is_empty() => {
                 self.resume().await?;
             }
+            // The database refuses the command, with the error that the application knows.
+            State::Broken(_) if self.is_aborted => {}
             State::Busy => return Err(self.mark_cancelled()),
             State::Broken(reason) => return Err(self.mark_broken(&reason)),
         }
@@ -155,12 +178,12 @@ impl<DB: Dialect> AtConnection<DB> {
                 self.savepoints.follow(&command, changes);
                 DB::after_savepoint(self, &command).await?;
                 self.state = State::Open;
-                self.retryable = false;
+                (self.retryable, self.is_aborted) = (false, false);
                 self.writes.note_savepoint(&command);
                 Ok(done)
             }
             // There is no savepoint with that name.
-            Err(error) if was_open && DB::is_statement_level_error(&error) => {
+            Err(error) if was_open && self.goes_on_after(&error) => {
                 self.state = State::Open;
                 Err(error)
             }

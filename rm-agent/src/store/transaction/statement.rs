@@ -16,8 +16,9 @@ use sqlx_core::describe::Describe;
 use super::{
     AtConnection, AtTransaction,
     answer::{Answer, AnswerNotes},
+    keywords,
     savepoint::AtSavepoint,
-    writes::{self, Writes},
+    writes::Writes,
 };
 use crate::store::{
     dialect::{Concurrent, Dialect, Driver, Step, Steps},
@@ -37,6 +38,8 @@ pub(in crate::store) struct Statement<DB: Database> {
     pub(in crate::store) notes: Option<Arc<AnswerNotes>>,
     /// Applied to the text when it is sent, so that `sql` stays the key of the statement's plan.
     filters: Option<Arc<Filters>>,
+    /// It may return more rows than a branch can have.
+    is_unlimited: bool,
 }
 
 impl<DB: Database<Arguments: Clone>> Clone for Statement<DB> {
@@ -47,6 +50,7 @@ impl<DB: Database<Arguments: Clone>> Clone for Statement<DB> {
             persistent: self.persistent,
             notes: self.notes.clone(),
             filters: self.filters.clone(),
+            is_unlimited: self.is_unlimited,
         }
     }
 }
@@ -62,7 +66,7 @@ impl<DB: Driver> Statement<DB> {
         mut inspect: impl FnMut(&DB::Row) -> Result<(), sqlx::Error>,
     ) -> Result<Vec<Step<DB>>, sqlx::Error> {
         let mut steps = Vec::new();
-        let mut count = 0;
+        let (mut count, is_unlimited) = (0, self.is_unlimited);
         if let Some(notes) = &self.notes {
             notes.mark_next(keep);
         }
@@ -70,7 +74,7 @@ impl<DB: Driver> Statement<DB> {
         while let Some(step) = rows.try_next().await? {
             if let Either::Right(row) = &step {
                 count += 1;
-                if count > limits::MAX_ROWS_PER_BRANCH {
+                if count > limits::MAX_ROWS_PER_BRANCH && !is_unlimited {
                     return Err(Error::TooLarge {
                         what: format!("the statement's number of rows (more than {})", count - 1),
                         limit: limits::MAX_ROWS_PER_BRANCH,
@@ -97,6 +101,7 @@ impl<DB: Database> Statement<DB> {
             persistent,
             notes: None,
             filters: None,
+            is_unlimited: false,
         })
     }
 
@@ -112,6 +117,7 @@ impl<DB: Database> Statement<DB> {
             persistent: true,
             notes: Some(notes),
             filters: None,
+            is_unlimited: false,
         }
     }
 
@@ -130,6 +136,7 @@ impl<DB: Database> Statement<DB> {
             persistent: true,
             notes: None,
             filters: None,
+            is_unlimited: false,
         }
     }
 
@@ -142,6 +149,15 @@ impl<DB: Database> Statement<DB> {
     pub(in crate::store) fn filtered(self, filters: Option<Filters>) -> Self {
         let filters = filters.map(Arc::new);
         Self { filters, ..self }
+    }
+
+    /// Lifts the limit on the number of rows, for ordinary work.
+    pub(in crate::store) fn unlimited(self) -> Self {
+        let is_unlimited = true;
+        Self {
+            is_unlimited,
+            ..self
+        }
     }
 
     /// Whether the statement has an argument list, so that the driver prepares and runs it in two
@@ -166,6 +182,7 @@ impl<DB: Database> Statement<DB> {
             persistent: self.persistent,
             notes: self.notes.clone(),
             filters: self.filters.clone(),
+            is_unlimited: self.is_unlimited,
         };
         Some(texts.into_iter().map(piece).collect())
     }
@@ -188,6 +205,7 @@ impl<DB: Database> Statement<DB> {
             persistent: self.persistent,
             notes: self.notes.clone(),
             filters: self.filters.clone(),
+            is_unlimited: self.is_unlimited,
         }
     }
 }
@@ -206,6 +224,7 @@ impl<DB: Database<Arguments: Clone>> Statement<DB> {
             persistent: false,
             notes: None,
             filters: None,
+            is_unlimited: false,
         }
     }
 }
@@ -250,8 +269,8 @@ pub(in crate::store) async fn first_row<DB: Database>(
 macro_rules! start {
     ($executor:expr, $writes:expr, $statement:expr) => {{
         let statement = $statement?;
-        let running = $writes.statement(writes::may_write(statement.sql.as_str()))?;
-        let is_insert = writes::is_insert(statement.sql.as_str());
+        let running = $writes.statement(keywords::may_write(statement.sql.as_str()))?;
+        let is_insert = keywords::begins_with(statement.sql.as_str(), &["INSERT"]);
         running.follow::<DB>(is_insert, $executor.start(statement).await)
     }};
 }

@@ -28,13 +28,19 @@ use accede_proto::{
 use futures_util::{StreamExt as _, stream};
 use parking_lot::Mutex;
 
-use super::retry::{holder_in, stays_stale};
+use super::{
+    keywords::{is_one_of, words},
+    retry::{holder_in, stays_stale},
+    state,
+};
 use crate::{
     at::savepoint::SavepointCommand,
     context::Kind,
-    error::{Error, is_retryable},
+    error::{Error, is_retryable, sqlx_form::for_application},
     store::dialect::{Driver, Steps},
 };
+
+const OLDER: &str = "a local transaction that began before the global one wrote in it";
 
 /// The writes of one local transaction. It ends when the last clone is dropped.
 #[derive(Clone, Debug, Default)]
@@ -46,6 +52,8 @@ struct State {
     context: Option<TransactionContext>,
     /// For a local transaction that is not a branch, the global one that was open at its begin.
     began_in: Option<Xid>,
+    /// One of its writes was refused, because it belongs to a global transaction that began later.
+    is_spoiled: bool,
     /// It has one statement, which commits by itself.
     is_single: bool,
     /// Present from the first statement that writes or locks.
@@ -174,6 +182,7 @@ impl Writes {
         Self(Some(Arc::new(Mutex::new(State {
             context,
             began_in: context::waiting_xid(),
+            is_spoiled: false,
             is_single,
             work: None,
             has_statement: false,
@@ -202,20 +211,45 @@ impl Writes {
             .map_or(Ok(()), Err)
     }
 
+    /// Precedes a write. At the safety level, it must not go into a local transaction that is older than
+    /// the task's global one, because that could commit although the global one rolls back.
+    ///
+    /// # Errors
+    /// If it would. The local transaction can then only roll back.
+    pub(in crate::store) fn check_age(&self) -> Result<(), Error> {
+        let is_refused = self.update(|state| {
+            let other = context::joinable().filter(|now| Some(now.xid()) != state.began_in);
+            let (None, Some(other)) = (state.context, other) else {
+                return false;
+            };
+            other.note_slip(Slip::OlderLocalTransaction, OLDER.to_owned());
+            state.is_spoiled |= safety::is_on();
+            safety::is_on()
+        });
+        match is_refused {
+            true => Err(Error::Statement {
+                part: "its local transaction began before the global one".to_owned(),
+                advice: "begin the global transaction first".to_owned(),
+            }),
+            false => Ok(()),
+        }
+    }
+
+    /// Precedes the commit, which must fail if [`check_age`](Self::check_age) has.
+    pub(in crate::store) fn break_if_spoiled(&self, transaction: &mut state::State) {
+        if self.update(|state| state.is_spoiled) && *transaction != state::State::Busy {
+            *transaction = state::State::Broken(OLDER.to_owned());
+        }
+    }
+
     /// Precedes a statement of the application.
     ///
     /// # Errors
-    /// If it is too late for a write.
+    /// If it is too late for a write, or if the write would stay outside of its global transaction.
     pub(in crate::store) fn statement(self, may_write: bool) -> Result<Running, Error> {
         if may_write {
             self.begin_work()?;
-            self.update(|state| {
-                let other = context::joinable().filter(|now| Some(now.xid()) != state.began_in);
-                if let (None, Some(other)) = (state.context, other) {
-                    let what = "a local transaction that began before the global one wrote in it";
-                    other.note_slip(Slip::OlderLocalTransaction, what.to_owned());
-                }
-            });
+            self.check_age()?;
         } else {
             attempt::note(|attempt| attempt.has_read = true);
         }
@@ -306,7 +340,8 @@ impl Running {
         is_insert: bool,
         started: Result<Steps<'c, DB>, sqlx::Error>,
     ) -> Result<Steps<'c, DB>, sqlx::Error> {
-        let mut steps = started.inspect_err(|error| self.end(Some(error)))?;
+        let started = started.inspect_err(|error| self.end(Some(error)));
+        let mut steps = started.map_err(for_application)?;
         let steps = stream::poll_fn(move |context| {
             let step = std::task::ready!(steps.poll_next_unpin(context));
             if let (Some(Ok(first)), true) = (&step, self.may_write && !self.has_answer) {
@@ -317,7 +352,7 @@ impl Running {
                 }
             }
             self.end(step.as_ref().and_then(|step| step.as_ref().err()));
-            step.into()
+            step.map(|step| step.map_err(for_application)).into()
         });
         Ok(steps.boxed())
     }
@@ -376,74 +411,6 @@ impl Drop for Running {
             self.writes.update(|state| {
                 state.failed_write.get_or_insert_with(canceled);
             });
-        }
-    }
-}
-
-/// Judges by keywords whether a statement is meant to write. A function's writes do not count.
-pub(in crate::store) fn may_write(sql: &str) -> bool {
-    const WRITES: [&str; 9] = [
-        "INSERT", "UPDATE", "DELETE", "MERGE", "REPLACE", "TRUNCATE", "CALL", "DO", "COPY",
-    ];
-    let mut words = words(without_leading_comments(sql));
-    let first = words.next().unwrap_or_default();
-    if !first.eq_ignore_ascii_case("WITH") {
-        return is_one_of(first, &WRITES);
-    }
-    let mut previous = first;
-    words.any(|word| {
-        let locks = is_one_of(std::mem::replace(&mut previous, word), &["FOR", "KEY"]);
-        !locks && is_one_of(word, &WRITES[..4])
-    })
-}
-
-pub(in crate::store) fn is_insert(sql: &str) -> bool {
-    let first = words(without_leading_comments(sql)).next();
-    first.is_some_and(|word| word.eq_ignore_ascii_case("INSERT"))
-}
-
-fn words(sql: &str) -> impl Iterator<Item = &str> {
-    let words = sql.split(|letter: char| !letter.is_alphanumeric() && letter != '_');
-    words.filter(|word| !word.is_empty())
-}
-
-fn is_one_of(word: &str, keywords: &[&str]) -> bool {
-    keywords
-        .iter()
-        .any(|keyword| keyword.eq_ignore_ascii_case(word))
-}
-
-fn without_leading_comments(mut sql: &str) -> &str {
-    loop {
-        sql = sql.trim_start();
-        let end = match sql.as_bytes() {
-            [b'-', b'-', ..] | [b'#', ..] => "\n",
-            [b'/', b'*', ..] => "*/",
-            _ => return sql,
-        };
-        sql = sql.split_once(end).map_or("", |(_, rest)| rest);
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::may_write;
-
-    #[test]
-    fn writes_are_recognized_by_their_keywords() {
-        for (sql, expected) in [
-            ("\n  update t SET a = 1", true),
-            ("-- why\n/* who */INSERT INTO t VALUES (1)", true),
-            ("WITH gone AS (DELETE FROM t RETURNING *) SELECT 1", true),
-            (
-                "WITH a AS (SELECT updated FROM t FOR NO KEY UPDATE) TABLE a",
-                false,
-            ),
-            ("SELECT * FROM t FOR UPDATE", false),
-            ("ROLLBACK TO a", false),
-            ("/* DELETE", false),
-        ] {
-            assert_eq!(may_write(sql), expected, "{sql}");
         }
     }
 }

@@ -161,9 +161,7 @@ impl<DB: Concurrent> XaPool<DB> {
     pub async fn begin(&self) -> Result<XaTransaction<DB>, sqlx::Error> {
         match self.at.kind() {
             // The database keeps an XA branch's locks, so an ordinary write needs no check.
-            Kind::Checked(_) if crate::global_lock::limit().is_none() => {
-                self.begin_as(Kind::Plain).await
-            }
+            Kind::Ordinary => self.begin_as(Kind::Plain).await,
             kind => self.begin_as(kind).await,
         }
     }
@@ -217,7 +215,7 @@ impl<DB: Concurrent> XaPool<DB> {
         match kind {
             Kind::Plain | Kind::ReadOnly => {}
             Kind::Branch(_) => Box::pin(self.ready()).await?,
-            Kind::Checked(_) => {
+            Kind::Ordinary | Kind::Checked(_) => {
                 return Err(Error::Configuration(
                     "an XA pool cannot check row locks, which a global_lock scope requires: \
                      use the AT pool there"

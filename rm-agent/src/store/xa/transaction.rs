@@ -66,7 +66,7 @@ impl<DB: Concurrent> XaTransaction<DB> {
         let running = self.0.writes.commit();
         let result = Box::pin(self.0.finish()).await;
         running.end_commit(result.as_ref().err());
-        result
+        result.map_err(crate::error::sqlx_form::for_application)
     }
 
     /// Rolls back the transaction. A branch's statements leave nothing behind, in the database or
@@ -161,6 +161,7 @@ impl<DB: Concurrent> XaConnection<DB> {
     }
 
     async fn finish(&mut self) -> Result<(), sqlx::Error> {
+        self.writes.break_if_spoiled(&mut self.state);
         let reason = match std::mem::replace(&mut self.state, State::Busy) {
             State::Idle => return Ok(()),
             State::Open => {

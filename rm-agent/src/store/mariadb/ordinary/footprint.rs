@@ -72,6 +72,10 @@ impl Footprint {
         self.patterns(table).next().is_some()
     }
 
+    pub(super) fn is_empty(&self) -> bool {
+        self.tables.is_empty() && !self.is_unbounded
+    }
+
     pub(super) fn patterns(&self, table: &str) -> impl Iterator<Item = &Pattern> {
         let own = self.tables.get(&table.to_lowercase()).into_iter().flatten();
         own.chain(self.is_unbounded.then_some(&ANY_ROW))

@@ -54,6 +54,12 @@ impl OpenRecord {
         self.tables.iter().map(|(undo, _)| undo)
     }
 
+    /// Whether the branch may still hold the lock of a row with one of these hashes.
+    pub(super) fn may_hold(&self, keys: &[i64]) -> bool {
+        let has_any = |own: &HashSet<i64>| keys.iter().any(|key| own.contains(key));
+        !self.is_settled.load(Ordering::Relaxed) && self.row_keys.as_ref().is_none_or(has_any)
+    }
+
     /// Whether the branch has changed any row of the footprint's tables.
     pub(in crate::store::mariadb) fn shares_table(&self, footprint: &Footprint) -> bool {
         self.tables().any(|undo| footprint.covers(&undo.name))

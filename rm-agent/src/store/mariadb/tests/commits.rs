@@ -146,7 +146,9 @@ async fn a_handlers_transaction_that_the_database_rolled_back_does_not_commit() 
         };
         let work = "INSERT INTO t VALUES (1); ROLLBACK; INSERT INTO t VALUES (2)";
         sqlx::raw_sql(work).execute(&mut *tx).await.expect(work);
-        let closed = f.pool.close(&mut tx, key(1), Some(Status::Confirmed), None);
+        let closed = f
+            .pool
+            .close_fence(&mut tx, key(1), Some(Status::Confirmed), None);
         closed.await.expect_err("half of its work is gone");
         <AtPool as Fences>::roll_back(&mut tx).await;
         assert_eq!(f.number("SELECT COUNT(*) FROM t").await, 0);

@@ -48,7 +48,7 @@ async fn saga_step_restores_session_settings() {
     assert_eq!(claimed.expect("claimed"), Status::Running);
     let closed = f
         .pool
-        .close(&mut tx, key, Some(Status::Confirmed), None)
+        .close_fence(&mut tx, key, Some(Status::Confirmed), None)
         .await;
     closed.expect("done");
     drop(tx);

@@ -92,23 +92,18 @@ pub(in crate::store::postgres) async fn skipped_keys(
     Ok(keys)
 }
 
-/// The rows that a local transaction outside any global one has written or skipped.
-#[derive(Debug, Default)]
-pub(in crate::store::postgres) struct Touched {
-    pub(in crate::store::postgres) keys: LockKeys,
-    /// The transaction has removed a key that foreign keys may reference.
-    pub(in crate::store::postgres) orphans: bool,
-}
-
 /// Computes the lock keys of the rows that the capture has reported. Ignores tables that no branch
 /// can write, unless they take part in a foreign key.
 pub(in crate::store::postgres) async fn touched(
     planner: &Planner,
     connection: &mut PgConnection,
     report: &Report<'_>,
-) -> Result<Touched, Error> {
-    let (notes, mut touched) = (Note::read_all(&report.images)?, Touched::default());
-    touched.keys.shared = skipped_keys(planner, connection, report).await?;
+) -> Result<Changes, Error> {
+    let (notes, mut touched) = (Note::read_all(&report.images)?, Changes::lenient());
+    touched.add_locks(LockKeys {
+        shared: skipped_keys(planner, connection, report).await?,
+        ..LockKeys::default()
+    });
     for (oid, notes) in by_table(&notes) {
         let id = report.table(oid);
         let info = planner.written_table(id, connection).await?;
@@ -124,11 +119,7 @@ pub(in crate::store::postgres) async fn touched(
                 .rows
                 .each_ref()
                 .map(|row| row.as_ref().and_then(|_| images.next()));
-            let mut keys = LockKeys::default();
-            keys.add(&info.table, before.as_ref(), after.as_ref());
-            let loses_key = before.is_some() && (after.is_none() || keys.exclusive.len() > 1);
-            touched.orphans |= loses_key && !info.table.incoming.is_empty();
-            touched.keys.merge(keys);
+            touched.add_keys(&info.table, before.as_ref(), after.as_ref());
         }
     }
     Ok(touched)

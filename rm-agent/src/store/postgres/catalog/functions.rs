@@ -152,20 +152,17 @@ struct Definition {
 }
 
 impl Definition {
-    /// The names that the body may call, in the notation of [`DEFINITIONS_SQL`].
     fn uses(&self) -> impl Iterator<Item = String> {
-        self.body.iter().flat_map(|words| {
-            let attributes = words.attributes.iter().map(|name| format!(".{name}"));
-            let views = words.all.iter().map(|name| format!("@{name}"));
-            words
-                .body
-                .calls
-                .iter()
-                .cloned()
-                .chain(attributes)
-                .chain(views)
-        })
+        self.body.iter().flat_map(used_by)
     }
+}
+
+/// The names that a text may call, in the notation of [`DEFINITIONS_SQL`].
+pub(in crate::store::postgres) fn used_by(words: &Words) -> impl Iterator<Item = String> {
+    let attributes = words.attributes.iter().map(|name| format!(".{name}"));
+    let views = words.all.iter().map(|name| format!("@{name}"));
+    let calls = words.body.calls.iter().cloned();
+    calls.chain(attributes).chain(views)
 }
 
 /// Determines the effects of each function, including those of everything it calls. Overloads and

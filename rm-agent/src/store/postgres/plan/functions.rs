@@ -6,13 +6,27 @@ use std::sync::Arc;
 use super::{INSTALL_CAPTURE, Planning, catalog_error};
 use crate::{
     at::{
-        postgres::functions::irreversible,
+        postgres::{
+            functions::irreversible,
+            skim::{Words, has_word},
+        },
         statement::{TableName, Uses},
     },
     clock,
     error::Error,
     store::postgres::catalog::{self, Writes},
 };
+
+/// The advice for code that notifies. It does not offer to allow that code, because a worker that it
+/// wakes would change undecided rows. Nor can PostgreSQL prepare a transaction that has notified.
+pub(super) const AFTER_DECISION: &str = "do this after the global transaction; to enqueue a job, \
+    publish a message and enqueue it in the subscriber, because a job library's worker does not wait \
+    for the decision; for other notifications, see \"Allowing a trigger or function\" in \
+    docs/reference/sql-postgresql.md";
+
+pub(super) fn notifies(used: &str) -> bool {
+    matches!(used, "NOTIFY" | "pg_notify")
+}
 
 impl Planning<'_> {
     /// Checks the functions in the statement's text, and those that its views call.
@@ -61,11 +75,30 @@ impl Planning<'_> {
                 }
                 Writes::Irreversibly(used) => {
                     let part = part(&format!("uses {used}, and that cannot be undone"));
-                    return Err(refuse(part, format!("use XA mode; {allow}")));
+                    return Err(match notifies(&used) {
+                        true => refuse(part, AFTER_DECISION.to_owned()),
+                        false => refuse(part, format!("use XA mode; {allow}")),
+                    });
                 }
             }
         }
         Ok(())
+    }
+
+    /// Whether a text writes and locks no rows, whatever else it does. Native functions, such as
+    /// `pg_notify` and `pg_advisory_lock`, are taken to write none.
+    pub(super) async fn spares_rows(&mut self, sql: &str) -> Result<bool, Error> {
+        let Some(words) = Words::of(sql) else {
+            return Ok(false);
+        };
+        if words.may_write() || has_word(sql, &["into", "share"]) {
+            return Ok(false);
+        }
+        let effects = self
+            .writes(&Vec::from_iter(catalog::used_by(&words)))
+            .await?;
+        let is_harmless = |writes: &Writes| matches!(writes, Writes::Nothing | Writes::Unknown);
+        Ok(effects.iter().all(is_harmless))
     }
 
     /// The effects of each of these functions, from the cache if possible.

@@ -8,7 +8,10 @@ use std::collections::BTreeSet;
 
 use sqlx::{AssertSqlSafe, Row as _};
 
-use super::{INSTALL_CAPTURE, Planner};
+use super::{
+    INSTALL_CAPTURE, Planner,
+    functions::{AFTER_DECISION, notifies},
+};
 use crate::{
     at::{
         codec::{UndoRecord, UndoTable},
@@ -57,12 +60,10 @@ impl Allowed {
         match &trigger.writes {
             Writes::Irreversibly(used) if !self.allows(table, trigger) => {
                 let what = format!("uses {used}, and that cannot be undone");
-                // PostgreSQL cannot prepare a transaction that has notified.
-                let advice = match used.as_str() {
-                    "NOTIFY" | "pg_notify" => "notify after the global transaction instead",
-                    _ => "use XA mode",
-                };
-                Err(trigger.refusal(table, &what, advice))
+                Err(match notifies(used) {
+                    true => table_refusal(table, trigger.describe(&what), AFTER_DECISION),
+                    false => trigger.refusal(table, &what, "use XA mode"),
+                })
             }
             _ => Ok(()),
         }

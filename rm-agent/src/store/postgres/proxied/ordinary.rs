@@ -12,26 +12,18 @@ use super::{
     with_catalog_timeout,
 };
 use crate::{
-    at::{lock_key::hash, statement::Wait},
+    at::{lock_key::hash, statement::Wait, undo::Changes},
     error::Error,
-    limits,
     registrar::RowLocks,
     store::{
         pool::connection::Poolable as _,
         postgres::{
-            capture::{
-                notes::{self, Touched},
-                report::Report,
-            },
+            capture::{BULK, notes, report::Report},
             undecided, undone,
         },
         transaction::lock_check::LockCheck,
     },
 };
-
-/// The value of `kind` that `accede_capture.take_local` returns when the keys of the written rows
-/// cannot be known.
-const BULK: &str = "bulk";
 
 fn hashes(locks: &RowLocks) -> Vec<i64> {
     let keys = locks.exclusive.iter().chain(&locks.shared);
@@ -59,8 +51,8 @@ impl Local<'_> {
             report = Some(Report::read(&self.proxied.pool, &rows, false).await?);
         }
         match self.touched(&rows, report).await {
-            Some(Touched { keys, orphans }) => {
-                let locks = RowLocks::from(&keys);
+            Some(touched) => {
+                let (locks, orphans) = (RowLocks::from(&touched), touched.orphans());
                 self.branch.basis.keys = hashes(&locks);
                 if !orphans && self.commit_if_unconcerned(connection, label(&rows)).await? {
                     return Ok(());
@@ -80,7 +72,7 @@ impl Local<'_> {
         &mut self,
         rows: &[(&str, &str)],
         report: Option<Report<'_>>,
-    ) -> Option<Touched> {
+    ) -> Option<Changes> {
         if rows.iter().any(|(kind, _)| *kind == BULK) {
             return None;
         }
@@ -132,7 +124,7 @@ impl Local<'_> {
             return Ok(());
         }
         if self.branch.xid.is_none() {
-            let condition = format!("{orphans} OR {}", undecided::has_any(keys));
+            let condition = undecided::concerns(keys, orphans);
             let check = self.branch.basis.snapshot.clone().zip(Some(keys.clone()));
             let then = check.as_ref().map(undone::statement).unwrap_or_default();
             let holders = self.proxied.undecided(condition, &then);
@@ -144,21 +136,8 @@ impl Local<'_> {
             }
         }
         let (pool, branch, wait) = (&self.proxied.pool, &self.branch, Wait::Block);
-        let waits = async {
-            let (mut exclusive, mut shared) = (locks.exclusive, locks.shared);
-            while !exclusive.is_empty() || !shared.is_empty() {
-                let [exclusive, shared] = [&mut exclusive, &mut shared]
-                    .map(|keys| keys.split_off(keys.len().saturating_sub(limits::MAX_ROW_LOCKS)));
-                let part = RowLocks {
-                    exclusive,
-                    shared,
-                    ..RowLocks::default()
-                };
-                LockCheck { pool, branch, wait }.all(part).await?;
-            }
-            Ok(())
-        };
-        unless_canceled(&mut self.canceled, waits).await?;
+        let check = LockCheck { pool, branch, wait };
+        unless_canceled(&mut self.canceled, check.all(locks)).await?;
         undone::check_basis(pool, &self.branch.basis).await
     }
 

@@ -17,6 +17,7 @@ mod merging;
 mod messages;
 mod migrations;
 mod order;
+mod ordinary;
 mod outages;
 mod own_names;
 mod partial_images;

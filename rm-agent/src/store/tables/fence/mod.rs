@@ -199,7 +199,7 @@ pub(crate) trait Fences: Watched + 'static {
     ) -> BoxFuture<'t, Result<(), PhaseTwoError>>;
 
     /// Updates the fence row's status and payload, if given, and commits durably.
-    fn close<'t>(
+    fn close_fence<'t>(
         &'t self,
         transaction: &'t mut Self::Transaction,
         key: BranchKey,

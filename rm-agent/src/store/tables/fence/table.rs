@@ -180,7 +180,7 @@ impl<DB: OwnTables> Fences for AtPool<DB> {
         })
     }
 
-    fn close<'t>(
+    fn close_fence<'t>(
         &'t self,
         transaction: &'t mut FencedTransaction<DB>,
         key: BranchKey,
