@@ -111,6 +111,17 @@ pub fn run<T, E: FunctionError<Marker>, Marker>(
     Run::new(client, options, propagation, E::hold)
 }
 
+/// Like [`run`], for the attribute of the crate `accede`, which converts errors by its own rules.
+#[must_use]
+pub fn run_holding<T, E>(
+    client: &TransactionClient,
+    options: Options,
+    propagation: Propagation,
+    hold: fn(Error) -> E,
+) -> Run<T, E> {
+    Run::new(client, options, propagation, hold)
+}
+
 impl<T, E> Run<T, E> {
     /// Applies the attribute's `retries`.
     #[must_use]

@@ -11,6 +11,8 @@ mod doom;
 pub mod part;
 #[doc(hidden)]
 pub mod rollback;
+#[doc(hidden)]
+pub mod test_body;
 
 use std::{future::Future, time::Duration};
 
@@ -180,8 +182,13 @@ pub fn current() -> Option<TransactionContext> {
 /// Returns the transaction that the enclosing `scope` call set, or `Some(None)` if that call
 /// deliberately set none. Returns `None` outside any `scope` call, as after `tokio::spawn`.
 pub(crate) fn in_scope() -> Option<Option<TransactionContext>> {
-    let inside = |context: &Option<_>| context.filter(TransactionContext::is_inside);
-    CURRENT.try_with(inside).ok()
+    scoped().map(|context| context.filter(TransactionContext::is_inside))
+}
+
+/// Returns what the enclosing `scope` call has set. A test's body counts as such a call.
+fn scoped() -> Option<Option<TransactionContext>> {
+    let set = CURRENT.try_with(|context| *context).ok();
+    set.or_else(|| test_body::context().map(Some))
 }
 
 /// Like [`current`], but includes what [`local`] and [`suspend`] have set. The result is good only for
@@ -189,7 +196,7 @@ pub(crate) fn in_scope() -> Option<Option<TransactionContext>> {
 #[doc(hidden)]
 #[must_use]
 pub fn stored() -> Option<TransactionContext> {
-    CURRENT.try_with(|context| *context).ok()?
+    scoped()?
 }
 
 /// Returns the XID of the transaction that waits for the current task, even inside [`suspend`].

@@ -99,6 +99,8 @@ pub struct RmAgentBuilder {
     safety: u8,
     expects_messages: bool,
     sweeps_fences: bool,
+    /// In a test, the name under which the coordinator knows each database.
+    test_names: BTreeMap<String, String>,
     limits: AgentLimits,
     session_limits: SessionLimits,
 }
@@ -130,6 +132,7 @@ impl RmAgentBuilder {
             safety: 0,
             expects_messages: false,
             sweeps_fences: false,
+            test_names: BTreeMap::new(),
             limits: AgentLimits::default(),
             session_limits: SessionLimits::default(),
         }
@@ -344,6 +347,19 @@ impl RmAgentBuilder {
         self
     }
 
+    /// Internal to the crate `accede`: prepares the databases that were added so far for a test.
+    ///
+    /// The agent creates Accede's tables in them, and announces each under `unique_name` of its
+    /// resource name. Actions and pool lookups still use the resource name.
+    #[doc(hidden)]
+    pub fn for_test(mut self, unique_name: impl Fn(&str) -> String) -> Self {
+        let names = self.databases.iter().map(|(name, _)| name);
+        self.test_names = names
+            .map(|name| (name.clone(), unique_name(name)))
+            .collect();
+        self
+    }
+
     /// Starts the agent.
     ///
     /// Neither the coordinator nor the databases have to be up: the agent connects when they become
@@ -393,7 +409,7 @@ impl RmAgentBuilder {
                 limiters,
                 prepares,
             } = spec.build(
-                &name,
+                (&name, &resource.name),
                 Arc::clone(prepared.registrar()) as _,
                 self.requires_transactions,
                 &self.limits,
@@ -440,6 +456,10 @@ impl RmAgentBuilder {
                 }),
             }
         }
+        #[cfg(feature = "schema")]
+        for name in self.test_names.keys() {
+            pools.create_missing_tables(name).await?;
+        }
         messaging.check().await?;
         let options = SessionOptions {
             addresses: coordinators,
@@ -466,7 +486,9 @@ impl RmAgentBuilder {
         let at_broker =
             |act: &Act| self.broker.is_some() && matches!(act.action, Unstarted::Subscriber(_));
         let actions = self.actions.iter().filter(move |act| !at_broker(act));
-        let databases = self.databases.iter().map(|(name, _)| name.as_str());
+        let databases = self.databases.iter();
+        let databases =
+            databases.map(|(name, _)| self.test_names.get(name).unwrap_or(name).as_str());
         databases.chain(actions.map(|act| act.resource.as_str()))
     }
 

@@ -27,6 +27,8 @@ mod role;
 mod running;
 mod status;
 mod sweeper;
+#[cfg(feature = "schema")]
+mod test_databases;
 #[cfg(test)]
 pub(crate) mod tests;
 mod three_phase_timeout;
@@ -199,5 +201,11 @@ impl RmAgent {
         let shutdown_timeout = self.inner.running.shutdown_timeout();
         self.inner.pools.end_open(shutdown_timeout).await;
         self.inner.running.shutdown().await;
+    }
+
+    /// Internal to the crate `accede`: closes the pools, so that a test's database can be dropped.
+    #[doc(hidden)]
+    pub async fn close_pools(&self) {
+        self.inner.pools.close().await;
     }
 }

@@ -75,6 +75,23 @@ macro_rules! served {
                 false
             }
 
+            /// Creates Accede's tables in the database with this name, unless it has them.
+            #[cfg(feature = "schema")]
+            pub(super) async fn create_missing_tables(&self, name: &str) -> Result<(), Error> {
+                $(if let Some(pool) = self.$pools.get(name) {
+                    // Each field is named after a URL scheme of its databases.
+                    return super::test_databases::create_missing_tables(pool, stringify!($pools)).await;
+                })*
+                Err(self.unknown(None, name))
+            }
+
+            /// Closes the connections to all databases.
+            pub(super) async fn close(&self) {
+                $(for pool in self.$pools.values() {
+                    tokio::join!(pool.sqlx_pool().close(), pool.steps().close(), pool.phase_two().close());
+                })*
+            }
+
             /// Ends all XA branches that are kept open, waiting up to `timeout_each` per database.
             pub(super) async fn end_open(&self, timeout_each: Duration) {
                 $(self.end_open_of::<$database>(timeout_each).await;)*
@@ -123,13 +140,14 @@ impl Pools {
 
 /// The type-erased configuration of a database to serve.
 pub(super) trait DatabaseSpec: fmt::Debug + Send + Sync {
-    /// Builds the database's pool and adds it to `pools` under `name`.
+    /// Builds the database's pool and adds it to `pools`. `names` holds its name there, and the one
+    /// that the coordinator knows.
     ///
     /// # Errors
     /// Those of [`AtPoolBuilder::build`].
     fn build(
         self: Box<Self>,
-        name: &str,
+        names: (&str, &str),
         registrar: Arc<dyn Registrar>,
         requires_transactions: bool,
         limits: &AgentLimits,
@@ -149,7 +167,7 @@ pub(super) struct BuiltDatabase {
 impl<DB: Servable> DatabaseSpec for AtPoolBuilder<DB> {
     fn build(
         self: Box<Self>,
-        name: &str,
+        (name, resource): (&str, &str),
         registrar: Arc<dyn Registrar>,
         requires_transactions: bool,
         limits: &AgentLimits,
@@ -160,7 +178,7 @@ impl<DB: Servable> DatabaseSpec for AtPoolBuilder<DB> {
         } else {
             *self
         };
-        let pool = builder.resource(name).build(registrar)?;
+        let pool = builder.resource(resource).build(registrar)?;
         pools.insert(name, pool.clone());
         let prepares = DB::prepares(&pool);
         if let Some(prepares) = prepares {

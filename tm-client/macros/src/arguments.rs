@@ -1,14 +1,12 @@
-//! Parses the arguments of `#[global_transaction]`.
+//! Parses the arguments of `#[global_transaction]` and `#[transaction]`.
 
 use proc_macro2::Span;
-use syn::{
-    Error, Expr, Ident, LitInt, LitStr, Token,
-    parse::{Parse, ParseStream},
-};
+use syn::{Error, Expr, Ident, LitInt, LitStr, Token, parse::ParseStream};
 
-use crate::duration::milliseconds;
+use crate::{attribute::Attribute, duration::milliseconds};
 
-const KEYS: &str = "`client`, `name`, `timeout`, `propagation`, `retries`, `key`, `request`, \
+/// The keys that both attributes accept.
+const KEYS: &str = "`name`, `timeout`, `propagation`, `retries`, `key`, `request`, \
     `database`, `rollback_on`, `commit_on`";
 
 const PROPAGATIONS: [(&str, &str); 6] = [
@@ -22,7 +20,8 @@ const PROPAGATIONS: [(&str, &str); 6] = [
 
 /// The validated arguments of the attribute.
 pub(crate) struct Arguments {
-    pub(crate) client: Expr,
+    /// `None` if the attribute finds its client.
+    pub(crate) client: Option<Expr>,
     pub(crate) name: Option<LitStr>,
     pub(crate) timeout_ms: Option<u64>,
     pub(crate) propagation: Ident,
@@ -47,6 +46,7 @@ pub(crate) enum Rule {
 
 #[derive(Default)]
 struct Found {
+    takes_client: bool,
     client: Option<Expr>,
     name: Option<LitStr>,
     timeout_ms: Option<u64>,
@@ -59,9 +59,13 @@ struct Found {
     database: Option<Expr>,
 }
 
-impl Parse for Arguments {
-    fn parse(input: ParseStream<'_>) -> syn::Result<Self> {
-        let mut found = Found::default();
+impl Arguments {
+    pub(crate) fn parse(attribute: Attribute, input: ParseStream<'_>) -> syn::Result<Self> {
+        let takes_client = matches!(attribute, Attribute::GlobalTransaction);
+        let mut found = Found {
+            takes_client,
+            ..Found::default()
+        };
         while !input.is_empty() {
             let key: Ident = input.parse()?;
             input
@@ -79,7 +83,7 @@ impl Parse for Arguments {
 impl Found {
     fn read(&mut self, key: &Ident, input: ParseStream<'_>) -> syn::Result<()> {
         match key.to_string().as_str() {
-            "client" => put(&mut self.client, key, input.parse()?),
+            "client" if self.takes_client => put(&mut self.client, key, input.parse()?),
             "name" => put(&mut self.name, key, name(input)?),
             "timeout" => put(&mut self.timeout_ms, key, timeout(input)?),
             "propagation" => put(&mut self.propagation, key, propagation(input)?),
@@ -93,21 +97,22 @@ impl Found {
             "key" => put(&mut self.key, key, input.parse()?),
             "request" => put(&mut self.request, key, input.parse()?),
             "database" => put(&mut self.database, key, input.parse()?),
-            _ => Err(Error::new(
-                key.span(),
-                format!("unknown key `{key}`, expected one of {KEYS}"),
-            )),
+            _ => {
+                let client = if self.takes_client { "`client`, " } else { "" };
+                let text = format!("unknown key `{key}`, expected one of {client}{KEYS}");
+                Err(Error::new(key.span(), text))
+            }
         }
     }
 
     fn check(self) -> syn::Result<Arguments> {
-        let client = self.client.ok_or_else(|| {
-            Error::new(
+        if self.takes_client && self.client.is_none() {
+            return Err(Error::new(
                 Span::call_site(),
                 "missing `client = …`: add an expression that evaluates to the \
                  `TransactionClient`, for example `client = self.transactions`",
-            )
-        })?;
+            ));
+        }
         let rule = match (self.rollback_on, self.commit_on) {
             (Some(_), Some((span, _))) => {
                 return Err(Error::new(
@@ -141,7 +146,7 @@ impl Found {
             }
         };
         Ok(Arguments {
-            client,
+            client: self.client,
             name: self.name,
             timeout_ms: self.timeout_ms,
             propagation,

@@ -8,6 +8,8 @@ use syn::{
     visit_mut::{self, VisitMut},
 };
 
+use crate::attribute::Attribute;
+
 /// The body of an async function.
 pub(crate) struct Body {
     pub(crate) statements: Vec<Stmt>,
@@ -65,7 +67,7 @@ impl Body {
 }
 
 /// Generates statements that shadow each parameter with a clone, which one attempt may consume.
-pub(crate) fn clone_parameters(function: &ItemFn) -> TokenStream {
+pub(crate) fn clone_parameters(attribute: Attribute, function: &ItemFn) -> TokenStream {
     let mut names = FindNames(Vec::new());
     for parameter in &function.sig.inputs {
         // An attempt reborrows a mutable reference, and `self`.
@@ -77,7 +79,8 @@ pub(crate) fn clone_parameters(function: &ItemFn) -> TokenStream {
     }
     let clones = names.0.iter().map(|binding| {
         let (name, mutability) = (&binding.ident, &binding.mutability);
-        let clone = quote_spanned! {name.span()=> ::accede_tm_client::__macros::for_retry };
+        let library = attribute.client_crate(name.span());
+        let clone = quote_spanned! {name.span()=> #library::__macros::for_retry };
         quote! {
             #[allow(unused_variables)]
             let #mutability #name = #clone(&#mutability #name);

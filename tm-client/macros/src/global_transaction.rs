@@ -2,25 +2,38 @@
 
 use proc_macro2::{Delimiter, Group, Span, TokenStream};
 use quote::{quote, quote_spanned};
-use syn::{Error, ItemFn, LitStr, spanned::Spanned as _};
+use syn::{
+    Error, ItemFn, LitStr,
+    parse::{ParseStream, Parser as _},
+    spanned::Spanned as _,
+};
 
 use crate::{
     arguments::{Arguments, Key, Rule},
+    attribute::Attribute,
     body::{Body, clone_parameters},
 };
 
-pub(crate) fn expand(arguments: TokenStream, item: &TokenStream) -> TokenStream {
+pub(crate) fn expand(
+    attribute: Attribute,
+    arguments: TokenStream,
+    item: &TokenStream,
+) -> TokenStream {
     let function = match syn::parse2::<ItemFn>(item.clone()) {
         Ok(function) => function,
         Err(error) => {
-            let text = "`#[global_transaction]` can only be applied to an async function or method with a body";
+            let text = format!(
+                "`#[{}]` can only be applied to an async function or method with a body",
+                attribute.name()
+            );
             // Keep the item, so that the compiler still reports its own errors about it.
             let error = Error::new(error.span(), text).to_compile_error();
             return quote! { #error #item };
         }
     };
-    match Body::of(&function).and_then(|body| Ok((body, syn::parse2(arguments)?))) {
-        Ok((body, arguments)) => wrap(&arguments, &function, &body),
+    let parser = |input: ParseStream<'_>| Arguments::parse(attribute, input);
+    match Body::of(&function).and_then(|body| Ok((body, parser.parse2(arguments)?))) {
+        Ok((body, arguments)) => wrap(attribute, &arguments, &function, &body),
         Err(error) => {
             let error = error.to_compile_error();
             // Keep the function, so that its callers do not cause further errors.
@@ -29,7 +42,12 @@ pub(crate) fn expand(arguments: TokenStream, item: &TokenStream) -> TokenStream 
     }
 }
 
-fn wrap(arguments: &Arguments, function: &ItemFn, body: &Body) -> TokenStream {
+fn wrap(
+    attribute: Attribute,
+    arguments: &Arguments,
+    function: &ItemFn,
+    body: &Body,
+) -> TokenStream {
     let ItemFn {
         attrs, vis, sig, ..
     } = function;
@@ -37,8 +55,8 @@ fn wrap(arguments: &Arguments, function: &ItemFn, body: &Body) -> TokenStream {
     // With this span, errors about the return type point at that type.
     let kind = quote_spanned! {returned.span()=> __accede_kind };
     let (run, verdict) = (
-        run(arguments, function, &kind),
-        verdict(&arguments.rule, &kind),
+        run(attribute, arguments, function, &kind),
+        verdict(attribute, &arguments.rule, &kind),
     );
     let work = work(body);
     let mut code = match arguments.retries {
@@ -47,7 +65,7 @@ fn wrap(arguments: &Arguments, function: &ItemFn, body: &Body) -> TokenStream {
             __accede_run.once(#verdict, async move { #work }).await
         },
         retries => {
-            let clones = clone_parameters(function);
+            let clones = clone_parameters(attribute, function);
             quote! {
                 let mut __accede_run = #run.retries(#retries);
                 loop {
@@ -74,12 +92,13 @@ fn wrap(arguments: &Arguments, function: &ItemFn, body: &Body) -> TokenStream {
 }
 
 /// Generates the client's `Run`. It borrows nothing, because the body may move the parameters.
-fn run(arguments: &Arguments, function: &ItemFn, kind: &TokenStream) -> TokenStream {
-    let client = &arguments.client;
-    // With this span, errors point at the user's expression, but lints treat the borrow as
-    // generated code.
-    let here = Span::mixed_site().located_at(client.span());
-    let client = quote_spanned! {here=> &#client };
+fn run(
+    attribute: Attribute,
+    arguments: &Arguments,
+    function: &ItemFn,
+    kind: &TokenStream,
+) -> TokenStream {
+    let library = attribute.client_crate(Span::call_site());
     let name = arguments.name.clone().unwrap_or_else(|| {
         let name = &function.sig.ident;
         LitStr::new(name.to_string().trim_start_matches("r#"), name.span())
@@ -96,34 +115,42 @@ fn run(arguments: &Arguments, function: &ItemFn, kind: &TokenStream) -> TokenStr
          }| {
             quote! {
                 .key(#name, &(#key), &(#request), {
-                    use ::accede_tm_client::__macros::HasAnswers as _;
+                    use #library::__macros::HasAnswers as _;
                     (#database).accede_answers()
                 })
             }
         },
     );
+    let settings = quote! {
+        #library::Options::new(#name) #timeout,
+        #library::Propagation::#propagation,
+        #kind,
+    };
+    let Some(client) = &arguments.client else {
+        let run = quote_spanned! {kind.span()=> ::accede::__macros::run };
+        let call = parenthesized(kind.span(), settings);
+        // The call fails if it finds no client.
+        return quote! { #run #call? #key };
+    };
+    // With this span, errors point at the user's expression, but lints treat the borrow as
+    // generated code.
+    let here = Span::mixed_site().located_at(client.span());
+    let client = quote_spanned! {here=> &#client };
     let run = quote_spanned! {kind.span()=> ::accede_tm_client::__macros::run };
-    let call = parenthesized(
-        kind.span(),
-        quote! {
-            #client,
-            ::accede_tm_client::Options::new(#name) #timeout,
-            ::accede_tm_client::Propagation::#propagation,
-            #kind,
-        },
-    );
+    let call = parenthesized(kind.span(), quote! { #client, #settings });
     quote! { #run #call #key }
 }
 
 /// Generates the closure that maps the function's error to the reason for a rollback.
-fn verdict(rule: &Rule, kind: &TokenStream) -> TokenStream {
+fn verdict(attribute: Attribute, rule: &Rule, kind: &TokenStream) -> TokenStream {
     let (rolls_back, rule) = match rule {
         Rule::All => (true, quote! { |_| true }),
         Rule::RollBackOn(rule) => (true, quote! { #rule }),
         Rule::CommitOn(rule) => (false, quote! { #rule }),
     };
-    let text = text();
-    quote! { ::accede_tm_client::__macros::verdict(#kind, #text, #rule, #rolls_back) }
+    let library = attribute.client_crate(Span::call_site());
+    let text = text(&library);
+    quote! { #library::__macros::verdict(#kind, #text, #rule, #rolls_back) }
 }
 
 /// Wraps the arguments in parentheses that have this span, because the compiler's span for a call
@@ -136,12 +163,12 @@ fn parenthesized(span: Span, content: TokenStream) -> Group {
 
 /// Generates the closure that formats the function's error as a rollback reason, using the best
 /// trait that its type implements.
-fn text() -> TokenStream {
+fn text(library: &TokenStream) -> TokenStream {
     quote! {
         |__accede_error| {
             #[allow(unused_imports)]
-            use ::accede_tm_client::__macros::{Debugged as _, Displayed as _, Silent as _};
-            (&&&::accede_tm_client::__macros::Told(__accede_error)).text()
+            use #library::__macros::{Debugged as _, Displayed as _, Silent as _};
+            (&&&#library::__macros::Told(__accede_error)).text()
         }
     }
 }
@@ -176,7 +203,7 @@ mod tests {
     use super::*;
 
     fn expanded(arguments: TokenStream, item: &TokenStream) -> String {
-        expand(arguments, item).to_string()
+        expand(Attribute::GlobalTransaction, arguments, item).to_string()
     }
 
     #[test]
@@ -195,6 +222,17 @@ mod tests {
         ] {
             assert!(text.contains(part), "{text} lacks {part}");
         }
+    }
+
+    #[test]
+    fn attribute_that_finds_its_client_names_only_the_crate_accede() {
+        let function = quote! { async fn go(id: u32) -> Result<(), E> { Ok(()) } };
+        let expanded = |arguments| expand(Attribute::Transaction, arguments, &function).to_string();
+        let text = expanded(quote! { retries = 2, key = id, request = id, database = POOL });
+        assert!(text.contains(":: accede :: __macros :: run"), "{text}");
+        assert!(!text.contains("accede_tm_client"), "{text}");
+        let text = expanded(quote! { client = c });
+        assert!(text.contains("unknown key `client`"), "{text}");
     }
 
     #[test]
