@@ -286,6 +286,7 @@ area_databases() {
 }
 
 area_adapters() {
+    suite accede:service
     suite rm-agent/sea-orm:entities
     suite examples/sea-orm:sea-orm-example
     suite proto/actix-web:lib

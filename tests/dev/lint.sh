@@ -55,8 +55,11 @@ lint_after_build() {
 }
 
 build_documentation() {
-    RUSTDOCFLAGS='-D warnings' cargo doc "${linted[@]}" --no-deps --keep-going --lib --example=booking \
-        --bin={accede,accede-bench,shop-{account,demo,front,order,stock}}
+    local document=(cargo doc "${linted[@]}" --no-deps --keep-going)
+    local -x RUSTDOCFLAGS='-D warnings'
+    # The binary and the library named accede write to the same folder. The library's pages must be those that stay.
+    "${document[@]}" --bin=accede
+    "${document[@]}" --lib --example=booking --bin={accede-bench,shop-{account,demo,front,order,stock}}
 }
 
 check() {

@@ -7,7 +7,8 @@ use accede_test_servers::assert_generated;
 use crate::{TEST_ARGS, limits::plain, read};
 
 /// For each error enum: its generated block in the page, its source file, and its name.
-const ENUMS: [(&str, &str, &str); 8] = [
+const ENUMS: [(&str, &str, &str); 9] = [
+    ("accede", "accede/src/error.rs", "Error"),
     ("refusals", "proto/proto/accede/v1/common.proto", "Code"),
     ("agent", "rm-agent/src/error.rs", "Error"),
     ("brokers", "rm-agent/brokers/src/lib.rs", "Error"),

@@ -1,0 +1,100 @@
+//! What depends on the state of the whole process. Each test runs again in a process of its own.
+
+use std::{env, thread};
+
+use accede::{Accede, Error, client::safety, transaction};
+use anyhow::{Result, ensure};
+use rustls::{ClientConfig, crypto::CryptoProvider};
+use tokio::{process::Command, runtime::Runtime};
+
+use crate::support::{Coordinator, nowhere};
+
+/// Runs an ignored test of this module in a new process.
+async fn run_alone(test: &str, coordinator: &str) -> Result<()> {
+    let mut command = Command::new(env::current_exe()?);
+    command.args(["--ignored", "--exact", &format!("process::{test}")]);
+    command
+        .env("ACCEDE_COORDINATOR", coordinator)
+        .env_remove("ACCEDE_SAFETY");
+    let output = command.output().await?;
+    let printed = String::from_utf8_lossy(&output.stdout);
+    ensure!(printed.contains("ok. 1 passed"), "{printed}");
+    Ok(())
+}
+
+#[transaction]
+async fn nothing() -> Result<(), Error> {
+    Ok(())
+}
+
+#[tokio::test]
+async fn main_finds_the_coordinator_in_the_environment() -> Result<()> {
+    let coordinator = Coordinator::start().await?;
+    run_alone(
+        "main_of_a_service",
+        &format!("{},{}", nowhere(), coordinator.url()),
+    )
+    .await
+}
+
+#[tokio::test]
+#[ignore = "another test runs it"]
+async fn main_of_a_service() -> Result<()> {
+    let on_another_runtime = || {
+        let thread = thread::spawn(|| Runtime::new().expect("a runtime").block_on(nothing()));
+        tokio::task::spawn_blocking(|| thread.join().expect("no panic"))
+    };
+    assert!(matches!(nothing().await, Err(Error::NotRunning)));
+    let accede = Accede::builder("front").start().await?;
+    assert!(safety::is_on());
+    nothing().await?;
+    on_another_runtime().await??;
+    accede.shutdown().await;
+    assert!(matches!(nothing().await, Err(Error::NotRunning)));
+
+    Accede::builder("front").for_test().start().await?;
+    nothing().await?;
+    assert!(matches!(
+        on_another_runtime().await?,
+        Err(Error::NotRunning)
+    ));
+    Ok(())
+}
+
+#[tokio::test]
+async fn instance_ends_with_its_runtime() -> Result<()> {
+    run_alone("two_runtimes_in_turn", &nowhere()).await
+}
+
+#[test]
+#[ignore = "another test runs it"]
+fn two_runtimes_in_turn() -> Result<()> {
+    let _handle = Runtime::new()?.block_on(Accede::builder("front").start())?;
+    let result = Runtime::new()?.block_on(nothing());
+    assert!(matches!(result, Err(Error::NotRunning)), "{result:?}");
+    Ok(())
+}
+
+#[tokio::test]
+async fn rustls_gets_a_provider_unless_the_application_has_chosen_one() -> Result<()> {
+    run_alone("rustls_without_a_provider", &nowhere()).await?;
+    run_alone("rustls_with_the_provider_of_the_application", &nowhere()).await
+}
+
+#[test]
+#[ignore = "another test runs it"]
+fn rustls_without_a_provider() {
+    let _builder = Accede::builder("front");
+    let _config = ClientConfig::builder();
+}
+
+#[test]
+#[ignore = "another test runs it"]
+fn rustls_with_the_provider_of_the_application() {
+    let mut own = rustls::crypto::ring::default_provider();
+    own.cipher_suites.truncate(1);
+    own.install_default().expect("none is installed");
+    let _builder = Accede::builder("front");
+    let installed = CryptoProvider::get_default().expect("it was installed");
+    assert_eq!(installed.cipher_suites.len(), 1);
+}
