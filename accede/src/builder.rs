@@ -10,7 +10,7 @@ use crate::{Accede, Database, Error, database::unique_name, running, running::Ru
 
 const SAFETY_LEVEL: u8 = 1;
 
-type Configure<B> = Box<dyn FnOnce(B) -> B + Send>;
+type ConfigureClient = Box<dyn FnOnce(TransactionClientBuilder) -> TransactionClientBuilder + Send>;
 
 /// Configures an [`Accede`]. `P` is the type of its pool, or `()` without a database.
 #[must_use = "a builder does nothing until `start`"]
@@ -23,8 +23,10 @@ struct Settings {
     name: String,
     resource: String,
     coordinator: Option<String>,
-    agent: Vec<Configure<RmAgentBuilder>>,
-    client: Vec<Configure<TransactionClientBuilder>>,
+    agent: RmAgentBuilder,
+    has_agent: bool,
+    /// These wait for `start`, because the client's builder needs the coordinator's address first.
+    client: Vec<ConfigureClient>,
     is_test: bool,
 }
 
@@ -41,7 +43,8 @@ impl Builder {
             name: name.to_owned(),
             resource: name.to_owned(),
             coordinator: None,
-            agent: Vec::new(),
+            agent: RmAgent::builder(name),
+            has_agent: false,
             client: Vec::new(),
             is_test: false,
         };
@@ -89,11 +92,9 @@ impl<P> Builder<P> {
     }
 
     /// Configures the agent, for more databases, TCC actions, saga steps or subscribers.
-    pub fn agent(
-        mut self,
-        configure: impl FnOnce(RmAgentBuilder) -> RmAgentBuilder + Send + 'static,
-    ) -> Self {
-        self.settings.agent.push(Box::new(configure));
+    pub fn agent(mut self, configure: impl FnOnce(RmAgentBuilder) -> RmAgentBuilder) -> Self {
+        self.settings.agent = configure(self.settings.agent);
+        self.settings.has_agent = true;
         self
     }
 
@@ -134,14 +135,15 @@ impl<P> Builder<P> {
             .unwrap_or_else(|| DEFAULT_COORDINATOR.to_owned());
 
         let client = TransactionClient::builder(&coordinator).name(&settings.name);
-        let client = apply(settings.client, client.safety(SAFETY_LEVEL)).build()?;
+        let steps = settings.client.into_iter();
+        let client = steps.fold(client, |client, configure| configure(client));
+        let client = client.safety(SAFETY_LEVEL).build()?;
 
-        let has_agent = database.add.is_some() || !settings.agent.is_empty();
-        let mut agent = RmAgent::builder(&settings.name).coordinator(&coordinator);
+        let has_agent = settings.has_agent || database.add.is_some();
+        let mut agent = settings.agent.coordinator(&coordinator);
         if let Some(add) = database.add {
             agent = add(agent, &settings.resource);
         }
-        agent = apply(settings.agent, agent);
         if is_test {
             test_body::declare();
             let location = (database.location)();
@@ -164,10 +166,4 @@ impl<P> Builder<P> {
         }
         Ok(Accede { running, pool })
     }
-}
-
-fn apply<B>(steps: Vec<Configure<B>>, builder: B) -> B {
-    steps
-        .into_iter()
-        .fold(builder, |builder, step| step(builder))
 }

@@ -66,7 +66,7 @@ async fn transaction_spans_all_databases_of_a_service() -> Result<()> {
     let archive = fresh_database().await?;
     let accede = Accede::builder("hotel")
         .postgres(fresh_database().await?)
-        .agent(move |agent| agent.postgres("archive", &archive))
+        .agent(|agent| agent.postgres("archive", &archive))
         .coordinator(coordinator.url())
         .for_test()
         .start()

@@ -59,10 +59,9 @@ async fn handlers_find_their_database_although_a_test_has_renamed_it() -> Result
     let coordinator = Coordinator::start().await?;
     let hotel = Arc::new(Hotel);
     let (hold, clean) = (Hotel::hold_tcc(&hotel), Hotel::clean_subscriber(&hotel));
-    let served = hold.clone();
     let accede = Accede::builder("hotel")
         .postgres(fresh_database().await?)
-        .agent(move |agent| agent.tcc("hotel", &served).subscriber("hotel", &clean))
+        .agent(|agent| agent.tcc("hotel", &hold).subscriber("hotel", &clean))
         .coordinator(coordinator.url())
         .for_test()
         .start()
