@@ -62,6 +62,8 @@ pub mod __macros;
 mod builder;
 mod database;
 mod error;
+#[cfg(doctest)]
+mod guides;
 mod instance;
 mod running;
 mod tls;

@@ -74,22 +74,6 @@ pub fn describe_row_lock(key: &[u8]) -> String {
     at::lock_name::describe_row_lock(key)
 }
 
-/// Compiles the examples in docs/guides/xa.md as doctests.
-#[cfg(doctest)]
-#[doc = include_str!("../../docs/guides/xa.md")]
-struct XaPage;
-
-/// Compiles the examples in docs/guides/locks.md as doctests.
-#[cfg(doctest)]
-#[doc = include_str!("../../docs/guides/locks.md")]
-struct LocksPage;
-
-/// Compiles the examples in the guide and the reference for Rust services as doctests.
-#[cfg(all(doctest, feature = "reqwest"))]
-#[doc = include_str!("../../docs/guides/rust-service.md")]
-#[doc = include_str!("../../docs/reference/rust.md")]
-struct RustServicePages;
-
 /// AT and XA on PostgreSQL. These types are also available at the crate root.
 pub mod postgres {
     pub use crate::store::postgres::{

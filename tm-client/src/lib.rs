@@ -140,10 +140,3 @@ pub use saga::{Saga, SagaBuilder, SagaError, SagaOutcome, Step};
 pub use sequence::Sequence;
 pub use transaction::GlobalTransaction;
 pub use xid_generator::NoXid;
-
-/// Compiles the examples in these guides as doctests.
-#[cfg(doctest)]
-#[doc = include_str!("../../docs/guides/ids.md")]
-#[doc = include_str!("../../docs/guides/registry.md")]
-#[doc = include_str!("../../docs/guides/gateway.md")]
-mod guides {}

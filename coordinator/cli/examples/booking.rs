@@ -2,21 +2,16 @@
 
 use std::time::Duration;
 
-use accede_rm_agent::{RmAgent, schema, sqlite::AtPool, sqlx};
-use accede_tm_client::{
-    TransactionClient, global_transaction, propagate::StrictOutgoingXidMiddleware,
-};
+use accede::{Accede, HttpClient, schema, sqlite::AtPool, sqlx, transaction};
 use axum::{
     Json, Router,
     extract::State,
     http::StatusCode,
     routing::{get, post},
 };
-use reqwest_middleware::{ClientBuilder, ClientWithMiddleware};
 use serde::Deserialize;
 use serde_json::json;
 
-const COORDINATOR: &str = "http://127.0.0.1:7700";
 /// Used unless `DATABASE_URL` is set.
 const DEFAULT_DATABASE: &str = "sqlite://booking.db?mode=rwc";
 const LISTEN: &str = "127.0.0.1:8082";
@@ -24,9 +19,8 @@ const WALLET: &str = "http://127.0.0.1:8081";
 
 #[derive(Clone)]
 struct App {
-    transactions: TransactionClient,
     pool: AtPool,
-    http: ClientWithMiddleware,
+    http: HttpClient,
 }
 
 /// The body of `POST /book`.
@@ -41,7 +35,7 @@ struct Booking {
 }
 
 /// A global transaction: `Ok` commits in both databases, `Err` undoes both.
-#[global_transaction(client = app.transactions, name = "book", timeout = "2min")]
+#[transaction(timeout = "2min")]
 async fn book(app: &App, booking: &Booking) -> anyhow::Result<()> {
     sqlx::query("INSERT INTO booking (room, guest) VALUES ($1, $2)")
         .bind(&booking.room)
@@ -87,20 +81,10 @@ async fn main() -> anyhow::Result<()> {
     tracing_subscriber::fmt().init();
     let database = std::env::var("DATABASE_URL").unwrap_or_else(|_| DEFAULT_DATABASE.to_owned());
     schema::create(&database).await?;
-    let agent = RmAgent::builder("booking")
-        .coordinator(COORDINATOR)
-        .sqlite("booking", &database)
-        .safety(1)
-        .start()
-        .await?;
+    let accede = Accede::builder("booking").sqlite(&database).start().await?;
     let app = App {
-        transactions: TransactionClient::builder(COORDINATOR)
-            .name("booking")
-            .build()?,
-        pool: agent.sqlite_pool("booking")?,
-        http: ClientBuilder::new(reqwest::Client::new())
-            .with(StrictOutgoingXidMiddleware::default())
-            .build(),
+        pool: accede.pool(),
+        http: accede.http(reqwest::Client::new()),
     };
     sqlx::raw_sql(
         "CREATE TABLE IF NOT EXISTS booking (room TEXT PRIMARY KEY, guest TEXT NOT NULL)",
@@ -111,12 +95,12 @@ async fn main() -> anyhow::Result<()> {
     let routes = Router::new()
         .route("/book", post(post_book))
         .route("/rooms", get(rooms))
-        .with_state(app.clone());
+        .layer(accede.layer())
+        .with_state(app);
     tracing::info!("booking serves http://{LISTEN}");
     axum::serve(tokio::net::TcpListener::bind(LISTEN).await?, routes)
         .with_graceful_shutdown(async { tokio::signal::ctrl_c().await.unwrap_or_default() })
         .await?;
-    app.transactions.shutdown().await;
-    agent.shutdown().await;
+    accede.shutdown().await;
     Ok(())
 }

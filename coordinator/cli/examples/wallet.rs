@@ -1,6 +1,6 @@
 //! The wallet service: keeps the guests' balances.
 
-use accede_rm_agent::{RmAgent, propagate::StrictIncomingXidLayer, schema, sqlite::AtPool, sqlx};
+use accede::{Accede, schema, sqlite::AtPool, sqlx};
 use axum::{
     Json, Router,
     extract::{Path, State},
@@ -9,7 +9,6 @@ use axum::{
 };
 use serde::Deserialize;
 
-const COORDINATOR: &str = "http://127.0.0.1:7700";
 /// Used unless `DATABASE_URL` is set.
 const DEFAULT_DATABASE: &str = "sqlite://wallet.db?mode=rwc";
 const LISTEN: &str = "127.0.0.1:8081";
@@ -61,13 +60,8 @@ async fn main() -> anyhow::Result<()> {
     tracing_subscriber::fmt().init();
     let database = std::env::var("DATABASE_URL").unwrap_or_else(|_| DEFAULT_DATABASE.to_owned());
     schema::create(&database).await?;
-    let agent = RmAgent::builder("wallet")
-        .coordinator(COORDINATOR)
-        .sqlite("wallet", &database)
-        .safety(1)
-        .start()
-        .await?;
-    let pool = agent.sqlite_pool("wallet")?;
+    let accede = Accede::builder("wallet").sqlite(&database).start().await?;
+    let pool = accede.pool();
     // `plain` bypasses global transactions: use it for DDL, migrations and seed data.
     sqlx::raw_sql(
         "CREATE TABLE IF NOT EXISTS account (owner TEXT PRIMARY KEY, euros BIGINT NOT NULL);
@@ -79,12 +73,12 @@ async fn main() -> anyhow::Result<()> {
     let app = Router::new()
         .route("/pay", post(pay))
         .route("/accounts/{owner}", get(account))
-        .layer(StrictIncomingXidLayer) // last: it covers only the routes above it
+        .layer(accede.strict()) // last: it covers only the routes above it
         .with_state(pool);
     tracing::info!("the wallet serves http://{LISTEN}");
     axum::serve(tokio::net::TcpListener::bind(LISTEN).await?, app)
         .with_graceful_shutdown(async { tokio::signal::ctrl_c().await.unwrap_or_default() })
         .await?;
-    agent.shutdown().await;
+    accede.shutdown().await;
     Ok(())
 }

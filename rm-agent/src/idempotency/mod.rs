@@ -9,11 +9,6 @@
 mod refusal;
 mod service;
 
-/// Compiles the guide's examples as doctests.
-#[cfg(doctest)]
-#[doc = include_str!("../../../docs/guides/idempotency.md")]
-mod guide {}
-
 use std::{fmt, ops::DerefMut, sync::Arc};
 
 use accede_link::idempotency::Caller;

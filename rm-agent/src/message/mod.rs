@@ -20,12 +20,6 @@ mod outgoing;
 mod publish;
 mod received;
 
-/// Compiles the guides' examples as doctests.
-#[cfg(doctest)]
-#[doc = include_str!("../../../docs/guides/messages.md")]
-#[doc = include_str!("../../../docs/guides/brokers.md")]
-mod guide {}
-
 use std::{
     fmt,
     future::Future,

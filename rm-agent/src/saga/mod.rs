@@ -10,11 +10,6 @@ mod fenced;
 mod handlers;
 mod input;
 
-/// Compiles the guide's examples as doctests.
-#[cfg(doctest)]
-#[doc = include_str!("../../../docs/guides/saga.md")]
-mod guide {}
-
 use std::{
     fmt,
     future::Future,

@@ -6,11 +6,6 @@
 
 mod handlers;
 
-/// Compiles the guide's examples as doctests.
-#[cfg(doctest)]
-#[doc = include_str!("../../../docs/guides/tcc.md")]
-mod guide {}
-
 use std::{fmt, future::Future, sync::Arc};
 
 use accede_link::context::TransactionContext;

@@ -7,11 +7,6 @@
 
 mod handlers;
 
-/// Compiles the guide's examples as doctests.
-#[cfg(doctest)]
-#[doc = include_str!("../../../docs/guides/three-phase.md")]
-mod guide {}
-
 use std::{fmt, future::Future, sync::Arc};
 
 use accede_link::context::TransactionContext;

@@ -21,10 +21,9 @@ const SERVICES: [(&str, &str); 2] = [
 ];
 
 /// The replacements that convert the services from SQLite to PostgreSQL.
-const ON_POSTGRES: [(&str, &str); 5] = [
+const ON_POSTGRES: [(&str, &str); 4] = [
     ("sqlite::AtPool", "AtPool"),
     (".sqlite(", ".postgres("),
-    (".sqlite_pool(", ".pool("),
     ("\"sqlite://", "\"postgres://postgres@localhost:5432/"),
     (".db?mode=rwc\"", "\""),
 ];
@@ -61,7 +60,7 @@ fn advice_on_pinning(source: &Source<'_>, commit: Option<&str>) -> &'static str 
     match (source, commit) {
         (Source::Url(_), None) => {
             "\nThis binary does not know its commit, so Cargo takes the repository's newest. To pin \
-             one, add rev = \"COMMIT\" to both of Accede's dependencies in Cargo.toml."
+             one, add rev = \"COMMIT\" to the dependency accede in Cargo.toml."
         }
         _ => "",
     }
@@ -78,14 +77,12 @@ fn for_database(code: &str, database: ExampleDatabase) -> String {
     }
 }
 
-/// Pins Git dependencies to `commit`, so that the libraries match the binary and the services' code.
+/// Pins a Git dependency to `commit`, so that the library matches the binary and the services' code.
 fn manifest(source: &Source<'_>, commit: Option<&str>) -> Result<String, Failure> {
     let rev = commit.map_or_else(String::new, |commit| format!(", rev = \"{commit}\""));
-    let place = |library: &str| match source {
-        Source::Clone(clone) => clone
-            .path_of(library)
-            .map(|path| format!("path = \"{}\"", escaped(&path))),
-        Source::Url(url) => Ok(format!("git = \"{}\"{rev}", escaped(url))),
+    let place = match source {
+        Source::Clone(clone) => format!("path = \"{}\"", escaped(&clone.path_of("accede")?)),
+        Source::Url(url) => format!("git = \"{}\"{rev}", escaped(url)),
     };
     Ok(format!(
         r#"[package]
@@ -94,12 +91,10 @@ version = "0.1.0"
 edition = "2024"
 
 [dependencies]
-accede-rm-agent = {{ {rm_agent} }}
-accede-tm-client = {{ {tm_client}, features = ["reqwest"] }}
+accede = {{ {place}, features = ["axum", "reqwest"] }}
 anyhow = "1"
 axum = "0.8"
 reqwest = {{ version = "0.13", default-features = false, features = ["json"] }}
-reqwest-middleware = {{ version = "0.5", default-features = false, features = ["json"] }}
 serde = {{ version = "1", features = ["derive"] }}
 serde_json = "1"
 tokio = {{ version = "1", features = ["full"] }}
@@ -108,9 +103,7 @@ tracing-subscriber = "0.3"
 
 # Keeps this project out of any enclosing workspace.
 [workspace]
-"#,
-        rm_agent = place("rm-agent")?,
-        tm_client = place("tm-client")?,
+"#
     ))
 }
 
@@ -121,11 +114,11 @@ mod tests {
     const REPOSITORY: Source<'static> = Source::Url("https://example.org/accede.git");
 
     #[test]
-    fn git_dependencies_are_pinned_to_the_commit_of_the_binary() {
+    fn git_dependency_is_pinned_to_the_commit_of_the_binary() {
         let commit = commit_in("0.2.0 (c7f6c48f, 2026-12-01)");
         let text = manifest(&REPOSITORY, commit).expect("a manifest");
         let pinned = r#"accede.git", rev = "c7f6c48f""#;
-        assert_eq!(text.matches(pinned).count(), 2, "{text}");
+        assert!(text.contains(pinned), "{text}");
         assert_eq!(advice_on_pinning(&REPOSITORY, commit), "");
     }
 

@@ -29,10 +29,7 @@ fn refusal(given: &Example) -> String {
 #[test]
 fn repository_url_appears_in_each_generated_project() {
     for (language, expected) in [
-        (
-            Language::Rust,
-            format!("accede-rm-agent = {{ git = \"{URL}\""),
-        ),
+        (Language::Rust, format!("accede = {{ git = \"{URL}\"")),
         (
             Language::Python,
             format!("accede @ git+{URL}#subdirectory=clients/python\n"),
@@ -82,11 +79,9 @@ fn the_path_of_a_clone_is_escaped_for_each_manifest() {
             "clients/java",
             r#"/a "b"-''-''-c/clients/java'"#,
         ),
-        (Language::Rust, "rm-agent", r#"/a \"b\"---c/rm-agent" }"#),
+        (Language::Rust, "accede", r#"/a \"b\"---c/accede","#),
     ] {
-        for library in [library, "tm-client"] {
-            fs::create_dir_all(clone.join(library)).expect("it can be created");
-        }
+        fs::create_dir_all(clone.join(library)).expect("it can be created");
         let text = everything(language, clone.to_str().expect("UTF-8"));
         assert!(text.contains(expected), "no {expected} in {text}");
         assert!(!text.contains("git clone"), "{text}");

@@ -130,7 +130,7 @@ fn code_in_the_tutorial_and_the_readme_matches_the_example_services() {
         "coordinator/cli/examples/booking.rs",
         "coordinator/cli/examples/wallet.rs",
     );
-    let agent = ("    let agent = RmAgent", "        .await?;");
+    let agent = ("    let accede = Accede", "    let pool = accede.pool();");
     let layer = ("    let app = Router::new()", "        .with_state(pool);");
     for (name, code) in [
         ("book", parts(booking, &[("/// A global transaction", "}")])),
@@ -142,4 +142,9 @@ fn code_in_the_tutorial_and_the_readme_matches_the_example_services() {
             assert_generated("README.md", name, &code, TEST_ARGS);
         }
     }
+    let start = parts(booking, &[("    let accede = Accede", "    };")]);
+    assert_generated("README.md", "start", &start, TEST_ARGS);
+    let front = "examples/shop/front/src/main.rs";
+    let order = parts(front, &[("/// `Ok` commits in all three", "}")]);
+    assert_generated("docs/getting-started.md", "order", &order, TEST_ARGS);
 }

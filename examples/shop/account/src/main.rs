@@ -4,7 +4,7 @@ mod store;
 
 use std::net::SocketAddr;
 
-use accede_rm_agent::{RmAgent, propagate::IncomingXid};
+use accede::{Accede, propagate::IncomingXid};
 use clap::Parser;
 use shop_api::{
     mode::{self, ShopMode},
@@ -90,12 +90,10 @@ impl Account for AccountService {
 async fn main() -> anyhow::Result<()> {
     start_logging();
     let options = Options::parse();
-    let agent = RmAgent::builder("account")
-        .coordinator(options.coordinator)
-        .safety(1);
-    let (agent, store) = store::open(agent, &options.database_url, options.mode).await?;
+    let accede = Accede::builder("account").coordinator(options.coordinator);
+    let (accede, store) = store::open(accede, &options.database_url, options.mode).await?;
     let account = AccountServer::new(AccountService { store });
     let routes = Routes::default().add_service(IncomingXid::strict(account));
-    serve(routes, options.listen, agent).await?;
+    serve(routes, options.listen, accede).await?;
     Ok(())
 }

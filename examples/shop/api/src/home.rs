@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use accede_rm_agent::{
-    Error, RmAgent, RmAgentBuilder, mariadb,
+use accede::{
+    Accede, Builder, Error, mariadb,
     postgres::{AtPool, XaPool},
     sqlite,
 };
@@ -39,10 +39,11 @@ pub enum Branches {
 }
 
 impl Home<'_> {
-    /// Adds the database to the agent.
-    pub fn with(&self, agent: RmAgentBuilder) -> RmAgentBuilder {
+    /// Adds the database. Its kind is known only at run time, so it goes to the agent's builder
+    /// instead of [`Builder::postgres`].
+    pub fn with(&self, accede: Builder) -> Builder {
         let Self { resource, url, .. } = *self;
-        match (self.kind, self.xa) {
+        accede.agent(|agent| match (self.kind, self.xa) {
             (DatabaseKind::Postgres, false) => agent.postgres(resource, url),
             (DatabaseKind::Postgres, true) => {
                 agent.postgres_pool(resource, AtPool::builder(url).lock_wait(LOCK_WAIT))
@@ -53,7 +54,7 @@ impl Home<'_> {
                 agent.mariadb_pool(resource, pool)
             }
             (DatabaseKind::Sqlite, _) => agent.sqlite(resource, url),
-        }
+        })
     }
 
     /// Creates the service's tables with the SQL for its kind of database.
@@ -62,11 +63,12 @@ impl Home<'_> {
     /// If the database returns an error.
     pub async fn create_tables(
         &self,
-        agent: &RmAgent,
+        accede: &Accede<()>,
         sql: fn(DatabaseKind) -> &'static str,
-    ) -> Result<(), sqlx::Error> {
+    ) -> Result<(), Error> {
+        let agent = accede.agent()?;
         let (sql, resource) = (sqlx::raw_sql(sql(self.kind)), self.resource);
-        match self.kind {
+        let created = match self.kind {
             DatabaseKind::Postgres => sql
                 .execute(agent.postgres_pool(resource)?.plain())
                 .await
@@ -79,15 +81,16 @@ impl Home<'_> {
                 let pool = agent.sqlite_pool(resource)?;
                 sql.execute(pool.plain()).await.map(drop)
             }
-        }
+        };
+        Ok(created?)
     }
 
     /// Returns the pool on which local transactions begin.
     ///
     /// # Errors
     /// If the database was not added to the agent.
-    pub fn branches(&self, agent: &RmAgent) -> Result<Branches, Error> {
-        let resource = self.resource;
+    pub fn branches(&self, accede: &Accede<()>) -> Result<Branches, Error> {
+        let (agent, resource) = (accede.agent()?, self.resource);
         Ok(match (self.kind, self.xa) {
             (DatabaseKind::Postgres, false) => Branches::Postgres(agent.postgres_pool(resource)?),
             (DatabaseKind::Postgres, true) => {

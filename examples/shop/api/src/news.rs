@@ -6,8 +6,9 @@
 //!                   └─ order.refused ─▶ order: cancels it ◀────── order.refused ─┘
 //! ```
 
-use accede_rm_agent::{
-    Error, RmAgentBuilder,
+use accede::{
+    Builder,
+    agent::Error,
     message::{Broker, Message, Subscriber},
 };
 use serde::{Deserialize, Serialize};
@@ -37,21 +38,22 @@ impl Order {
     }
 }
 
-/// Adds subscribers to an agent. They receive messages through the broker in `SHOP_BROKER` if it is
+/// Adds subscribers to a service. They receive messages through the broker in `SHOP_BROKER` if it is
 /// set, and otherwise through the coordinator.
 ///
 /// # Errors
 /// If the variable is not a valid broker URL.
 pub fn subscribe(
-    mut agent: RmAgentBuilder,
+    mut accede: Builder,
     database: &str,
     subscribers: &[Subscriber],
-) -> Result<RmAgentBuilder, Error> {
+) -> Result<Builder, Error> {
     if let Ok(url) = std::env::var("SHOP_BROKER") {
-        agent = agent.broker(Broker::new(&url)?);
+        let broker = Broker::new(&url)?;
+        accede = accede.agent(|agent| agent.broker(broker));
     }
-    Ok(subscribers.iter().fold(agent, |agent, subscriber| {
-        agent.subscriber(database, subscriber)
+    Ok(subscribers.iter().fold(accede, |accede, subscriber| {
+        accede.agent(|agent| agent.subscriber(database, subscriber))
     }))
 }
 
@@ -60,9 +62,9 @@ pub fn subscribe(
 #[macro_export]
 macro_rules! subscribers_by_database {
     ($handlers:ident) => {
-        $handlers!(postgres, accede_rm_agent::FencedTransaction);
-        $handlers!(mariadb, accede_rm_agent::mariadb::FencedTransaction);
-        $handlers!(sqlite, accede_rm_agent::sqlite::FencedTransaction);
+        $handlers!(postgres, accede::postgres::FencedTransaction);
+        $handlers!(mariadb, accede::mariadb::FencedTransaction);
+        $handlers!(sqlite, accede::sqlite::FencedTransaction);
 
         pub(super) fn subscribers(kind: $crate::database::DatabaseKind) -> Vec<Subscriber> {
             use $crate::database::DatabaseKind::{MariaDb, MySql, Postgres, Sqlite};

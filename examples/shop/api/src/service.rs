@@ -2,7 +2,7 @@
 
 use std::{io::IsTerminal as _, time::Duration};
 
-use accede_rm_agent::{Error as AgentError, RmAgent};
+use accede::{Accede, agent::Error as AgentError};
 use tokio::signal::unix::{SignalKind, signal};
 use tonic::{Code, Status};
 use tonic_health::server::HealthReporter;
@@ -38,11 +38,11 @@ pub async fn asked_to_stop() {
 }
 
 /// Keeps the health service updated with whether the service can handle transactions.
-pub async fn report_health(reporter: HealthReporter, agent: RmAgent) {
+pub async fn report_health(reporter: HealthReporter, accede: Accede<()>) {
     let mut interval = tokio::time::interval(HEALTH_INTERVAL);
     loop {
         interval.tick().await;
-        let status = if agent.status().is_ready() {
+        let status = if accede.agent().is_ok_and(|agent| agent.status().is_ready()) {
             tonic_health::ServingStatus::Serving
         } else {
             tonic_health::ServingStatus::NotServing
@@ -93,7 +93,7 @@ pub fn database_status(error: &sqlx::Error) -> Status {
             | AgentError::CommitUnknown { .. },
         ) => Code::Aborted,
         Some(_) => Code::Internal,
-        None if accede_rm_agent::is_retryable(error) => Code::Aborted,
+        None if accede::agent::is_retryable(error) => Code::Aborted,
         None if error.as_database_error().is_some() => Code::Internal,
         None => Code::Unavailable,
     };
@@ -102,7 +102,7 @@ pub fn database_status(error: &sqlx::Error) -> Status {
     Status::new(code, text)
 }
 
-/// Serves these routes until the process is asked to stop, then stops the agent. Also serves health
+/// Serves these routes until the process is asked to stop, then stops Accede. Also serves health
 /// checks, which need no transaction.
 ///
 /// # Errors
@@ -110,16 +110,16 @@ pub fn database_status(error: &sqlx::Error) -> Status {
 pub async fn serve(
     routes: tonic::service::Routes,
     listen: std::net::SocketAddr,
-    agent: RmAgent,
+    accede: Accede<()>,
 ) -> Result<(), tonic::transport::Error> {
     let (reporter, health) = tonic_health::server::health_reporter();
-    let reporting = tokio::spawn(report_health(reporter, agent.clone()));
+    let reporting = tokio::spawn(report_health(reporter, accede.clone()));
     tracing::info!(%listen, "serving");
     tonic::transport::Server::builder()
         .add_routes(routes.add_service(health))
         .serve_with_shutdown(listen, asked_to_stop())
         .await?;
     reporting.abort();
-    agent.shutdown().await;
+    accede.shutdown().await;
     Ok(())
 }

@@ -10,10 +10,11 @@ mod saga;
 
 use std::{net::SocketAddr, time::Duration};
 
-use accede_tm_client::{
-    SagaError, SessionStatus, TransactionClient, TransactionClientBuilder, current_xid,
-    global_transaction,
+use accede::{
+    Accede,
+    client::{self, SagaError, SessionStatus, TransactionClient, current_xid},
     propagate::{IncomingXid, StrictGrpcXid},
+    transaction,
 };
 use clap::Parser;
 use shop_api::{
@@ -75,9 +76,16 @@ enum ShopError {
     #[error("{}", .0.message())]
     Service(#[from] Status),
     #[error(transparent)]
-    Transaction(#[from] accede_tm_client::Error),
+    Transaction(#[from] accede::Error),
     #[error(transparent)]
     Saga(#[from] SagaError),
+}
+
+/// For the modes that use the client directly.
+impl From<client::Error> for ShopError {
+    fn from(error: client::Error) -> Self {
+        Self::Transaction(error.into())
+    }
 }
 
 impl From<ShopError> for Status {
@@ -102,24 +110,21 @@ struct Shop {
 }
 
 impl Shop {
-    fn new(options: Options, mut transactions: TransactionClientBuilder) -> anyhow::Result<Self> {
+    fn new(options: Options, transactions: TransactionClient) -> Self {
         let channel = |endpoint: Endpoint| StrictGrpcXid::new(endpoint.connect_lazy());
-        if options.behind_gateway {
-            transactions = transactions.endpoint("front", format!("http://{}", options.listen));
-        }
-        Ok(Self {
-            transactions: transactions.build()?,
+        Self {
+            transactions,
             stock: StockClient::new(channel(options.stock)),
             account: AccountClient::new(channel(options.account)),
             orders: OrdersClient::new(channel(options.orders)),
             mode: options.mode,
             allow_observers: options.allow_observers,
-        })
+        }
     }
 }
 
 /// `Ok` commits in all three services; any `Err` undoes whatever they did.
-#[global_transaction(client = shop.transactions, name = "place-order", timeout = "20s")]
+#[transaction(name = "place-order", timeout = "20s")]
 async fn place_order(
     shop: &Shop,
     order: PlaceOrderRequest,
@@ -229,14 +234,15 @@ async fn main() -> anyhow::Result<()> {
     start_logging();
     let options = Options::parse();
     let (listen, behind_gateway) = (options.listen, options.behind_gateway);
-    let client = TransactionClient::builder(options.coordinator.clone())
-        .name("front")
-        .safety(1);
-    let shop = Shop::new(options, client)?;
-    let transactions = shop.transactions.clone();
+    let mut accede = Accede::builder("front").coordinator(&options.coordinator);
+    if behind_gateway {
+        accede = accede.client(move |client| client.endpoint("front", format!("http://{listen}")));
+    }
+    let accede = accede.start().await?;
+    let shop = Shop::new(options, accede.client().clone());
 
     let (reporter, health) = tonic_health::server::health_reporter();
-    let reporting = tokio::spawn(report_health(reporter, transactions.clone()));
+    let reporting = tokio::spawn(report_health(reporter, accede.client().clone()));
     tracing::info!(%listen, "serving");
     let (mut server, front) = (Server::builder(), FrontServer::new(shop));
     let routes = match behind_gateway {
@@ -248,6 +254,6 @@ async fn main() -> anyhow::Result<()> {
         .serve_with_shutdown(listen, asked_to_stop())
         .await?;
     reporting.abort();
-    transactions.shutdown().await;
+    accede.shutdown().await;
     Ok(())
 }

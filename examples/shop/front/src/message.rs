@@ -1,13 +1,13 @@
 //! Places an order in message mode. The order is only saved; messages update the stock and the
 //! account later, so its price is not known yet.
 
-use accede_tm_client::{current_xid, global_transaction};
+use accede::{client::current_xid, transaction};
 use shop_api::v1::{CreateOrderRequest, PlaceOrderRequest, PlaceOrderResponse};
 
 use crate::{Shop, ShopError, observer::Observer};
 
 /// Saves an order. Its message is sent only after this transaction commits.
-#[global_transaction(client = shop.transactions, name = "place-order", timeout = "5s")]
+#[transaction(name = "place-order", timeout = "5s")]
 pub(crate) async fn place(
     shop: &Shop,
     order: PlaceOrderRequest,

@@ -1,10 +1,10 @@
 //! Places an order with an explicit begin and commit. This is needed when the order has a different
-//! timeout than the `#[global_transaction]` attribute sets, or includes a saga step that packs its
+//! timeout than the `#[transaction]` attribute sets, or includes a saga step that packs its
 //! parcel.
 
 use std::time::Duration;
 
-use accede_tm_client::{Options, Saga, Step};
+use accede::client::{Options, Saga, Step};
 use shop_api::{
     steps::{PACK_PARCEL, PackParcel},
     v1::{PlaceOrderRequest, PlaceOrderResponse},
@@ -36,20 +36,20 @@ pub(crate) async fn place(
     match worked {
         Ok(placed) => {
             let committed = transaction.commit().await;
-            committed.map_err(accede_tm_client::Error::from)?;
+            committed.map_err(accede::client::Error::from)?;
             Ok(placed)
         }
         Err(error) => {
             let error: ShopError = error;
             let back = transaction.rollback(error.to_string()).await;
-            back.map_err(accede_tm_client::Error::from)?;
+            back.map_err(accede::client::Error::from)?;
             Err(error)
         }
     }
 }
 
 /// Builds a saga with one step, which packs the order's parcel.
-fn parcel(order: &PlaceOrderRequest) -> Result<Saga, accede_tm_client::Error> {
+fn parcel(order: &PlaceOrderRequest) -> Result<Saga, accede::client::Error> {
     let pieces = order.items.iter().map(|item| item.count);
     let input = PackParcel {
         reference: order.reference.clone(),

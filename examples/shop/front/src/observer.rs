@@ -1,7 +1,7 @@
 //! Reports an order's progress to its observer and waits for the response, so that a demo can pause
 //! the order between steps.
 
-use accede_tm_client::current_xid;
+use accede::client::current_xid;
 use shop_api::v1::{PlaceOrderRequest, Step, observer_client::ObserverClient};
 use tonic::{
     Status,

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use accede_tm_client::{RollBackCause, Saga, SagaError, Step};
+use accede::client::{RollBackCause, Saga, SagaError, Step};
 use shop_api::{
     steps::{
         Line, ORDER, Seen, TAKE_GOODS, TAKE_MONEY, TakeGoods, TakeMoney, WRITE_DOWN, WriteDown,
@@ -30,7 +30,7 @@ pub(crate) async fn place(
     })
 }
 
-fn plan(order: PlaceOrderRequest, timeout: Duration) -> Result<Saga, accede_tm_client::Error> {
+fn plan(order: PlaceOrderRequest, timeout: Duration) -> Result<Saga, accede::client::Error> {
     let PlaceOrderRequest {
         reference,
         user,
@@ -89,7 +89,7 @@ struct Observed {
 }
 
 impl Observed {
-    fn add(&mut self, name: &str, step: Step) -> Result<(), accede_tm_client::Error> {
+    fn add(&mut self, name: &str, step: Step) -> Result<(), accede::client::Error> {
         // Only a definite failure ends the order. Other errors may be transient, so they are
         // retried.
         self.steps.push(step.retry_forward());
@@ -130,7 +130,7 @@ pub(crate) fn status(error: SagaError) -> Status {
 
 #[cfg(test)]
 mod tests {
-    use accede_tm_client::{PhaseTwo, RolledBack};
+    use accede::client::{PhaseTwo, RolledBack};
     use tonic::Code;
 
     use super::*;
@@ -139,7 +139,7 @@ mod tests {
     fn saga_errors_map_to_the_services_status_codes() {
         let back = |cause, detail: &str| {
             SagaError::RolledBack(RolledBack {
-                xid: accede_tm_client::Xid::from_u64(7).expect("an id"),
+                xid: accede::client::Xid::from_u64(7).expect("an id"),
                 cause,
                 detail: detail.to_owned(),
                 phase_two: PhaseTwo::Running,

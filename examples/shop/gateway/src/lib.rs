@@ -7,7 +7,7 @@ pub mod routes;
 /// Returns the body of a refusal. It is empty for gRPC clients, which use the status and would
 /// treat text as a malformed message.
 fn reason(request: &axum::extract::Request, text: &'static str) -> &'static str {
-    match accede_tm_client::propagate::is_grpc(request.headers()) {
+    match accede::propagate::is_grpc(request.headers()) {
         true => "",
         false => text,
     }

@@ -2,7 +2,7 @@
 
 use std::{net::SocketAddr, path::PathBuf, time::Duration};
 
-use accede_tm_client::TransactionClient;
+use accede::{Accede, client::TransactionClient};
 use anyhow::{Context as _, Result};
 use axum::{Router, extract::Request, response::Response, routing::get, serve::ListenerExt as _};
 use clap::Parser;
@@ -42,15 +42,14 @@ struct Options {
 async fn main() -> Result<()> {
     start_logging();
     let options = Options::parse();
-    let client = TransactionClient::builder(options.coordinator)
-        .name("gateway")
-        .safety(1)
-        .build()?;
+    let accede = Accede::builder("gateway").coordinator(options.coordinator);
+    let accede = accede.start().await?;
+    let client = accede.client();
     let metrics = PrometheusBuilder::new().install_recorder()?;
     let text = fs::read_to_string(&options.routes)
         .await
         .with_context(|| options.routes.display().to_string())?;
-    let (new_routes, current) = watch::channel(routes::read(&text, &client)?);
+    let (new_routes, current) = watch::channel(routes::read(&text, client)?);
     tokio::spawn(reload_routes(
         options.routes,
         text,
@@ -80,7 +79,7 @@ async fn main() -> Result<()> {
     axum::serve(outside, Router::new().fallback(route).layer(trace))
         .with_graceful_shutdown(asked_to_stop())
         .await?;
-    client.shutdown().await;
+    accede.shutdown().await;
     Ok(())
 }
 

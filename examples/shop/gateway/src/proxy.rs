@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use accede_tm_client::Service;
+use accede::client::Service;
 use axum::{
     body::Body,
     extract::{Request, State},

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use accede_tm_client::{Options, TransactionClient, gateway::TransactionLayer, limits, propagate};
+use accede::client::{Options, TransactionClient, gateway::TransactionLayer, limits, propagate};
 use anyhow::{Context as _, Result, anyhow, ensure};
 use axum::{
     Router,

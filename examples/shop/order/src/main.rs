@@ -4,7 +4,7 @@ mod store;
 
 use std::{net::SocketAddr, sync::Arc};
 
-use accede_rm_agent::{RmAgent, propagate::IncomingXid};
+use accede::{Accede, propagate::IncomingXid};
 use clap::Parser;
 use shop_api::{
     mode::{self, ShopMode},
@@ -118,12 +118,10 @@ impl Orders for OrderService {
 async fn main() -> anyhow::Result<()> {
     start_logging();
     let options = Options::parse();
-    let agent = RmAgent::builder("order")
-        .coordinator(options.coordinator)
-        .safety(1);
-    let (agent, store) = store::open(agent, &options.database_url, options.mode).await?;
+    let accede = Accede::builder("order").coordinator(options.coordinator);
+    let (accede, store) = store::open(accede, &options.database_url, options.mode).await?;
     let orders = OrdersServer::new(OrderService { store });
     let routes = Routes::default().add_service(IncomingXid::strict(orders));
-    serve(routes, options.listen, agent).await?;
+    serve(routes, options.listen, accede).await?;
     Ok(())
 }

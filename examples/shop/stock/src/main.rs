@@ -7,7 +7,7 @@ mod store;
 
 use std::net::SocketAddr;
 
-use accede_rm_agent::{RmAgent, propagate::IncomingXid};
+use accede::{Accede, propagate::IncomingXid};
 use clap::Parser;
 use shop_api::{
     mode::{self, ShopMode},
@@ -95,12 +95,10 @@ impl Stock for StockService {
 async fn main() -> anyhow::Result<()> {
     start_logging();
     let options = Options::parse();
-    let agent = RmAgent::builder("stock")
-        .coordinator(options.coordinator)
-        .safety(1);
-    let (agent, store) = store::open(agent, &options.database_url, options.mode).await?;
+    let accede = Accede::builder("stock").coordinator(options.coordinator);
+    let (accede, store) = store::open(accede, &options.database_url, options.mode).await?;
     let stock = StockServer::new(StockService { store });
     let routes = Routes::default().add_service(IncomingXid::strict(stock));
-    serve(routes, options.listen, agent).await?;
+    serve(routes, options.listen, accede).await?;
     Ok(())
 }

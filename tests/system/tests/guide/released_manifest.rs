@@ -8,7 +8,7 @@ use std::{
 };
 
 use accede_tests::daemon::{Daemon, binary, free_port};
-use anyhow::{Result, ensure};
+use anyhow::{Context as _, Result, ensure};
 
 use crate::repository;
 
@@ -40,10 +40,18 @@ fn program_in(home: &Path) -> Result<PathBuf> {
     run(Command::new(binary()).args(example), home)?;
     let app = home.join("app");
     repository::repin(&app)?;
-    let manifest = fs::read_to_string(app.join("Cargo.toml"))?
-        .replace("{ git =", r#"{ version = "0.2.0", git ="#)
-        .replace("[dependencies]", "[dependencies]\nsqlx = \"=0.9.0\"");
-    ensure!(manifest.matches("0.2.0").count() == 2, "{manifest}");
+    let manifest = fs::read_to_string(app.join("Cargo.toml"))?;
+    let source = manifest
+        .split_once("accede = { ")
+        .and_then(|(_, rest)| rest.split_once(", features"));
+    let (source, _) = source.context("the starter does not depend on accede")?;
+    let released = format!(
+        r#"[dependencies]
+accede-rm-agent = {{ version = "0.2.0", {source} }}
+accede-tm-client = {{ version = "0.2.0", {source}, features = ["reqwest"] }}
+sqlx = "=0.9.0""#
+    );
+    let manifest = manifest.replace("[dependencies]", &released);
     fs::write(app.join("Cargo.toml"), manifest)?;
     fs::copy(
         repository::project().join("Cargo.lock"),

@@ -284,6 +284,6 @@ fn guide_code_matches_the_sources() -> anyhow::Result<()> {
             lines += 1;
         }
     }
-    assert!(lines > 5);
+    assert!(lines > 3);
     Ok(())
 }

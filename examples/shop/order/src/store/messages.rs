@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use accede_rm_agent::{
+use accede::{
     message::{HandlerError, Publish as _, Received, Subscriber},
     subscriber,
 };

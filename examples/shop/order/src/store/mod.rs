@@ -16,7 +16,7 @@ mod steps;
 
 use std::sync::Arc;
 
-use accede_rm_agent::{RmAgent, RmAgentBuilder};
+use accede::{Accede, Builder};
 use shop_api::{database::DatabaseKind, home::Home, mode::ShopMode, news, v1::CreateOrderRequest};
 
 use self::steps::Steps;
@@ -32,12 +32,12 @@ pub(crate) trait Store: Send + Sync {
     async fn save_order(&self, order: &Arc<CreateOrderRequest>) -> sqlx::Result<Option<i64>>;
 }
 
-/// Starts the agent with the database at this URL, and creates the tables.
+/// Starts Accede with the database at this URL, and creates the tables.
 pub(crate) async fn open(
-    agent: RmAgentBuilder,
+    accede: Builder,
     url: &str,
     mode: ShopMode,
-) -> anyhow::Result<(RmAgent, Box<dyn Store>)> {
+) -> anyhow::Result<(Accede<()>, Box<dyn Store>)> {
     let kind = DatabaseKind::of(url)?;
     mode.check(kind).map_err(anyhow::Error::msg)?;
     let home = Home {
@@ -46,19 +46,19 @@ pub(crate) async fn open(
         url,
         xa: matches!(mode, ShopMode::Xa | ShopMode::Mixed),
     };
-    let agent = home.with(agent);
-    let agent = match mode {
-        ShopMode::Message => news::subscribe(agent, RESOURCE, &messages::subscribers(kind))?,
-        ShopMode::Saga => agent.saga_step(RESOURCE, &Steps::of(kind).write),
-        ShopMode::Mixed => agent.saga_step(RESOURCE, &Steps::of(kind).pack),
-        _ => agent,
+    let accede = home.with(accede);
+    let accede = match mode {
+        ShopMode::Message => news::subscribe(accede, RESOURCE, &messages::subscribers(kind))?,
+        ShopMode::Saga => accede.agent(|agent| agent.saga_step(RESOURCE, &Steps::of(kind).write)),
+        ShopMode::Mixed => accede.agent(|agent| agent.saga_step(RESOURCE, &Steps::of(kind).pack)),
+        _ => accede,
     };
-    let agent = agent.start().await?;
-    home.create_tables(&agent, tables).await?;
-    let store = home.branches(&agent)?;
+    let accede = accede.start().await?;
+    home.create_tables(&accede, tables).await?;
+    let store = home.branches(&accede)?;
     match mode {
-        ShopMode::Message => Ok((agent, Box::new(messages::PublishingStore(store)))),
-        _ => Ok((agent, Box::new(store))),
+        ShopMode::Message => Ok((accede, Box::new(messages::PublishingStore(store)))),
+        _ => Ok((accede, Box::new(store))),
     }
 }
 

@@ -3,8 +3,8 @@
 
 use std::sync::Arc;
 
-use accede_rm_agent::{
-    saga::{HandlerError, SagaAction, StepInput},
+use accede::{
+    agent::saga::{HandlerError, SagaAction, StepInput},
     saga_step,
 };
 use shop_api::{
@@ -126,9 +126,9 @@ macro_rules! handlers {
     };
 }
 
-handlers!(postgres, accede_rm_agent::FencedTransaction);
-handlers!(mariadb, accede_rm_agent::mariadb::FencedTransaction);
-handlers!(sqlite, accede_rm_agent::sqlite::FencedTransaction);
+handlers!(postgres, accede::postgres::FencedTransaction);
+handlers!(mariadb, accede::mariadb::FencedTransaction);
+handlers!(sqlite, accede::sqlite::FencedTransaction);
 
 /// All of the service's saga steps. The mode determines which of them the agent serves.
 pub(super) struct Steps {

@@ -7,12 +7,13 @@
 
 use std::sync::Arc;
 
-use accede_rm_agent::{
-    saga::{HandlerError, SagaAction, StepInput},
-    saga_step, tcc,
-    tcc::Tcc,
-    three_phase,
-    three_phase::Participant,
+use accede::{
+    agent::{
+        saga::{HandlerError, SagaAction, StepInput},
+        tcc::Tcc,
+        three_phase::Participant,
+    },
+    saga_step, tcc, three_phase,
 };
 use serde::{Deserialize, Serialize};
 use shop_api::{
@@ -136,9 +137,9 @@ macro_rules! handlers {
     };
 }
 
-handlers!(postgres, accede_rm_agent::FencedTransaction);
-handlers!(mariadb, accede_rm_agent::mariadb::FencedTransaction);
-handlers!(sqlite, accede_rm_agent::sqlite::FencedTransaction);
+handlers!(postgres, accede::postgres::FencedTransaction);
+handlers!(mariadb, accede::mariadb::FencedTransaction);
+handlers!(sqlite, accede::sqlite::FencedTransaction);
 
 impl Actions {
     /// Returns the TCC, 3PC and saga handlers for this kind of database.

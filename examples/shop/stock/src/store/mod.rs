@@ -13,7 +13,7 @@ mod branches;
 mod messages;
 mod sql;
 
-use accede_rm_agent::{RmAgent, RmAgentBuilder};
+use accede::{Accede, Builder};
 use shop_api::{
     database::DatabaseKind,
     home::{Branches, Home},
@@ -57,12 +57,12 @@ pub(crate) trait Store: Send + Sync {
     async fn take(&self, product: i64, count: i64) -> sqlx::Result<Outcome>;
 }
 
-/// Starts the agent with the database at this URL, and creates the tables.
+/// Starts Accede with the database at this URL, and creates the tables.
 pub(crate) async fn open(
-    agent: RmAgentBuilder,
+    accede: Builder,
     url: &str,
     mode: ShopMode,
-) -> anyhow::Result<(RmAgent, Box<dyn Store>)> {
+) -> anyhow::Result<(Accede<()>, Box<dyn Store>)> {
     let kind = DatabaseKind::of(url)?;
     mode.check(kind).map_err(anyhow::Error::msg)?;
     let home = Home {
@@ -76,17 +76,19 @@ pub(crate) async fn open(
         promise,
         take,
     } = Actions::of(kind);
-    let agent = home.with(agent);
-    let agent = match mode {
-        ShopMode::At | ShopMode::Xa => agent,
-        ShopMode::Tcc => agent.tcc(RESOURCE, &freeze),
-        ShopMode::ThreePhase | ShopMode::Mixed => agent.three_phase(RESOURCE, &promise),
-        ShopMode::Message => news::subscribe(agent, RESOURCE, &messages::subscribers(kind))?,
-        ShopMode::Saga => agent.saga_step(RESOURCE, &take),
+    let accede = home.with(accede);
+    let accede = match mode {
+        ShopMode::At | ShopMode::Xa => accede,
+        ShopMode::Tcc => accede.agent(|agent| agent.tcc(RESOURCE, &freeze)),
+        ShopMode::ThreePhase | ShopMode::Mixed => {
+            accede.agent(|agent| agent.three_phase(RESOURCE, &promise))
+        }
+        ShopMode::Message => news::subscribe(accede, RESOURCE, &messages::subscribers(kind))?,
+        ShopMode::Saga => accede.agent(|agent| agent.saga_step(RESOURCE, &take)),
     };
-    let agent = agent.start().await?;
-    home.create_tables(&agent, tables).await?;
-    let goods = home.branches(&agent)?;
+    let accede = accede.start().await?;
+    home.create_tables(&accede, tables).await?;
+    let goods = home.branches(&accede)?;
     let store: Box<dyn Store> = match mode {
         // Saga steps and message subscribers are run by the coordinator, not through this store. In
         // those modes, direct gRPC calls are served as in AT.
@@ -98,7 +100,7 @@ pub(crate) async fn open(
             seats: promise,
         }),
     };
-    Ok((agent, store))
+    Ok((accede, store))
 }
 
 fn tables(kind: DatabaseKind) -> &'static str {
