@@ -137,6 +137,8 @@ pub struct ServerConfig {
     pub(crate) secrets: BTreeMap<PathBuf, String>,
     /// The secrets that sign calls to loopback URLs. If there are any, all such URLs are allowed.
     pub(crate) loopback_secrets: Vec<String>,
+    /// Other logs have the same cluster id, so an agent that has seen more proves no rewind.
+    pub(crate) shares_cluster_id: bool,
     /// The effective settings, for the console.
     pub(crate) effective: EffectiveSettings,
 }
@@ -205,15 +207,17 @@ impl ServerConfig {
             ignored: Vec::new(),
             secrets: BTreeMap::new(),
             loopback_secrets: Vec::new(),
+            shares_cluster_id: false,
         }
     }
 
     /// Configures a coordinator whose data directory is temporary.
     ///
     /// Unless a cluster id is set, this selects the id that all such coordinators share. A database
-    /// that was used with one of them accepts the next, but work that was still open in it is never
-    /// finished.
+    /// or a running agent that was used with one of them accepts the next, but only the same data
+    /// directory can finish the work that was still open.
     pub fn for_trials(&mut self) {
+        self.shares_cluster_id |= self.cluster_id.is_none();
         self.cluster_id.get_or_insert(TRIALS);
     }
 

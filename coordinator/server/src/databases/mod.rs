@@ -103,6 +103,7 @@ impl Databases {
     pub(crate) fn is_behind(&self, context: &ServerContext, seen: &LogPosition) -> Option<Epoch> {
         let (state, reports) = (context.state.read(), self.0.lock());
         let is_behind = seen.cluster_id == context.cluster
+            && !context.config.shares_cluster_id
             && seen.leadership != reports.leadership
             && seen.time_ms > reports.inherited.0
             && seen.recovery >= state.recovery();
