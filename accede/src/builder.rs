@@ -142,7 +142,7 @@ impl<P> Builder<P> {
         let has_agent = settings.has_agent || database.add.is_some();
         let mut agent = settings.agent.coordinator(&coordinator);
         if let Some(add) = database.add {
-            agent = add(agent, &settings.resource);
+            agent = add(agent, &settings.resource, is_test);
         }
         if is_test {
             test_body::declare();

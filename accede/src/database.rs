@@ -13,7 +13,8 @@ use sqlx::{
     postgres::PgConnectOptions, sqlite::SqliteConnectOptions,
 };
 
-type Add = Box<dyn FnOnce(RmAgentBuilder, &str) -> RmAgentBuilder + Send>;
+/// Adds the database under a resource name. The flag says whether it is for a test.
+type Add = Box<dyn FnOnce(RmAgentBuilder, &str, bool) -> RmAgentBuilder + Send>;
 
 /// A service's database, whose pool will have the type `P`. On PostgreSQL, it is made from:
 ///
@@ -69,6 +70,19 @@ pub(crate) fn unique_name(resource: &str, location: Option<&str>) -> String {
     format!("test-{hash:016x}")
 }
 
+/// `#[sqlx::test]` gives all its pools one parent with 20 permits. Each test's pool keeps one, so 20
+/// tests that needed a second would wait for each other. sqlx can replace a parent, but not remove it.
+fn with_own_permits<DB: sqlx::Database>(
+    pool: PoolOptions<DB>,
+    options: <DB::Connection as sqlx::Connection>::Options,
+) -> PoolOptions<DB> {
+    /// More than the agent's own pools need, which have the same parent.
+    const SPARE_PERMITS: u32 = 1000;
+    let permits = pool.get_max_connections().saturating_add(SPARE_PERMITS);
+    let parent = PoolOptions::new().max_connections(permits);
+    pool.parent(parent.connect_lazy_with(options))
+}
+
 fn postgres_location(options: &PgConnectOptions) -> String {
     let server = (options.get_host(), options.get_port());
     // The startup options may choose a schema.
@@ -98,7 +112,7 @@ macro_rules! conversions {
         impl From<$kind::AtPoolBuilder> for Database<$kind::AtPool> {
             fn from(builder: $kind::AtPoolBuilder) -> Self {
                 Self {
-                    add: Some(Box::new(|agent, name| agent.$pool(name, builder))),
+                    add: Some(Box::new(|agent, name, _| agent.$pool(name, builder))),
                     pool: |agent, name| agent.expect("a database has an agent").$pool(name),
                     location: Box::new(|| None),
                     closed: None,
@@ -134,9 +148,16 @@ macro_rules! conversions {
 
         impl From<($options, PoolOptions<$driver>)> for Database<$kind::AtPool> {
             fn from((options, pool): ($options, PoolOptions<$driver>)) -> Self {
-                let location = $location(&options);
-                let builder = $kind::AtPool::builder_with(options).pool_options(pool);
-                Self::located(builder, || Some(location))
+                let mut database = Self::from(options.clone());
+                database.add = Some(Box::new(|agent, name, is_test| {
+                    let pool = match is_test {
+                        true => with_own_permits(pool, options.clone()),
+                        false => pool,
+                    };
+                    let builder = $kind::AtPool::builder_with(options);
+                    agent.$pool(name, builder.pool_options(pool))
+                }));
+                database
             }
         }
 

@@ -2,7 +2,8 @@
 # Implements ./dev check, and the lints of ./dev test --all. Sourced by ./dev.
 
 # The tests build the agent without sqlx's macros, so ./dev check and the slow rustdoc step check it with them.
-linted=(--locked --workspace "${all_brokers[@]}" --features accede-rm-agent/check-with-sqlx-macros)
+# Likewise for the code that chooses a TLS provider before main.
+linted=(--locked --workspace "${all_brokers[@]}" --features accede-rm-agent/check-with-sqlx-macros --features accede/rustls-ring)
 
 shell_scripts() { git grep -lE '^(#!.*[/ ](ba)?sh|# shellcheck shell=.*)$' -- ':!*.md' ':!*.rs'; }
 

@@ -5,7 +5,7 @@ use std::{thread, time::Duration};
 use accede::{Accede, AtPool};
 use accede_test_servers::postgres;
 use anyhow::Result;
-use sqlx::{AssertSqlSafe, PgPool};
+use sqlx::{AssertSqlSafe, PgPool, postgres::PgPoolOptions};
 use tokio::{runtime, time::timeout};
 
 use crate::support::{
@@ -119,5 +119,17 @@ async fn database_can_be_dropped_once_the_test_has_closed_its_pool() -> Result<(
         options.get_database().expect("it has a name")
     );
     sqlx::raw_sql(AssertSqlSafe(drop)).execute(&admin).await?;
+    Ok(())
+}
+
+/// The pools of `#[sqlx::test]` share the permits of one parent, which parallel tests use up.
+#[tokio::test]
+async fn pool_needs_no_permit_from_the_parent_of_the_tests_pool() -> Result<()> {
+    use_coordinator(nowhere()).await?;
+    let url = fresh_database().await?;
+    let parent = PgPoolOptions::new().max_connections(1).connect_lazy(&url)?;
+    let options = PgPoolOptions::new().max_connections(1).parent(parent);
+    let accede = Accede::for_test(&options.connect(&url).await?).await?;
+    assert!(rooms(&accede.pool()).await?.is_empty());
     Ok(())
 }

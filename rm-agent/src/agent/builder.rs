@@ -353,10 +353,10 @@ impl RmAgentBuilder {
     /// resource name. Actions and pool lookups still use the resource name.
     #[doc(hidden)]
     pub fn for_test(mut self, unique_name: impl Fn(&str) -> String) -> Self {
-        let names = self.databases.iter().map(|(name, _)| name);
-        self.test_names = names
-            .map(|name| (name.clone(), unique_name(name)))
-            .collect();
+        for (name, spec) in std::mem::take(&mut self.databases) {
+            self.test_names.insert(name.clone(), unique_name(&name));
+            self.databases.push((name, spec.for_test()));
+        }
         self
     }
 

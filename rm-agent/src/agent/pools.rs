@@ -16,6 +16,10 @@ use crate::{
     },
 };
 
+/// The phase-two connections of a test's database: one for commits, and one for rollbacks. Parallel
+/// tests share the server's limit on connections.
+const PHASE_TWO_CONNECTIONS_IN_TESTS: u32 = 2;
+
 type PoolsByName<DB> = BTreeMap<String, AtPool<DB>>;
 
 /// An agent's pools, by kind of database and resource name.
@@ -153,6 +157,9 @@ pub(super) trait DatabaseSpec: fmt::Debug + Send + Sync {
         limits: &AgentLimits,
         pools: &mut Pools,
     ) -> Result<BuiltDatabase, Error>;
+
+    /// Returns the same database with fewer connections.
+    fn for_test(self: Box<Self>) -> Box<dyn DatabaseSpec>;
 }
 
 /// The result of building a [`DatabaseSpec`].
@@ -194,5 +201,9 @@ impl<DB: Servable> DatabaseSpec for AtPoolBuilder<DB> {
             prepares: prepares.is_some(),
             database: Arc::new(pool),
         })
+    }
+
+    fn for_test(self: Box<Self>) -> Box<dyn DatabaseSpec> {
+        Box::new(self.phase_two_connections(PHASE_TWO_CONNECTIONS_IN_TESTS))
     }
 }

@@ -18,8 +18,7 @@ pub(super) async fn create_missing_tables<DB: Servable>(
 where
     for<'c> &'c Pool<DB>: Executor<'c, Database = DB>,
 {
-    // The agent's own check reports a database that is down.
-    if let Ok(()) | Err(Error::Database { .. }) = pool.check().await {
+    if pool.check().await.is_ok() {
         return Ok(());
     }
     let settings = match schema::kind(scheme)? {
