@@ -15,6 +15,7 @@ mod envelope;
 mod half;
 mod handlers;
 mod inbox;
+#[cfg(feature = "schema")]
 mod operator;
 mod outgoing;
 mod publish;
@@ -48,6 +49,7 @@ use crate::{
     saga::StepTransaction,
     store::phase_two::finish::PhaseTwoError,
 };
+#[cfg(feature = "schema")]
 pub use operator::{repair, repair_all, waiting};
 
 /// Used only by the code that `#[subscriber]` generates.
