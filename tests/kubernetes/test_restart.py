@@ -107,4 +107,5 @@ class RollingRestart(unittest.TestCase):
             pod.delete()
             self.assertEqual(pod.exits, [0])
             kept = {path.name for path in (WORK / f"data-{name}").iterdir()} - {"lost+found"}
-            self.assertEqual(bool(kept), not arguments.startswith("dev"))
+            is_temporary = {name.startswith("accede-dev-") for name in kept}
+            self.assertEqual(is_temporary, {arguments.startswith("dev")})

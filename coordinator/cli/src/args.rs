@@ -95,7 +95,7 @@ Examples:
 SIGTERM and SIGINT (Ctrl-C) stop it cleanly. Exit codes: 0 stopped cleanly, 1 it could not start or
 continue, 2 the settings are invalid.")]
     Serve(Settings),
-    /// Run a coordinator that keeps no data, and proxies for your databases, for development and tests.
+    /// Run a temporary coordinator, and proxies for your databases, for development and tests.
     Dev(Box<Dev>),
     /// Generate a small project with two services that share a transaction.
     Example(Example),

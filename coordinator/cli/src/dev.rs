@@ -1,4 +1,4 @@
-//! Implements `accede dev`: a coordinator that keeps no data, with a proxy for each database server.
+//! Implements `accede dev`: a coordinator in a temporary directory, with a proxy for each database server.
 
 mod banner;
 mod control;
@@ -9,6 +9,7 @@ mod home;
 mod leftovers;
 mod names;
 mod prepare;
+mod resume;
 mod server;
 mod session;
 mod settle;
@@ -39,6 +40,7 @@ use self::{
     control::{Control, Subscribe},
     dialect::Kind,
     home::{Home, PREFIX},
+    names::Names,
     server::{Common, Server},
     url::DatabaseUrl,
 };
@@ -51,6 +53,9 @@ use crate::{
     serve::{self, Signals},
     text,
 };
+
+/// The file in which a run leaves its random secret to the next.
+const SECRET: &str = "secret";
 
 /// The secret that signs calls to loopback URLs.
 struct Secret {
@@ -69,14 +74,29 @@ pub(crate) async fn run(given: &Dev, output: Output) -> Result<(), Failure> {
     check_flags(given, &urls)?;
     accede_proxy::default_to_all_checks();
     crate::proxy::describe_process("accede dev", given.mode, given.reads);
-    let (mut settings, mut directory, home) = settings(given)?;
-    let secret = secret(given, &mut settings)?;
+    let mut settings = settings(given)?;
+    let address = fixed_address(&settings);
+    let (home, mut created) = home(&mut settings, address.as_deref())?;
+    let secret = secret(given, &mut settings, &home)?;
+    let is_resumed = created.is_none();
+    let mut keep_home = |is_needed: bool| {
+        if let Some(directory) = &mut created {
+            directory.disable_cleanup(is_needed || address.is_some());
+        }
+    };
     let (has_console, insecure) = (settings.server.has_console(), settings.server.insecure);
     let beside = async |listen: SocketAddr, signals: &mut Signals| {
         let coordinator = Target::at(&format!("http://{}", dialed(listen)));
-        let control = Arc::new(Control::new(coordinator));
-        directory.disable_cleanup(!urls.is_empty());
+        let control = Arc::new(Control::new(coordinator, Names::load(Arc::clone(&home))));
+        if let Some(address) = &address {
+            home.leave_to(address).map_err(Failure::failed)?;
+        }
+        keep_home(!urls.is_empty());
         let serve = async {
+            // A coordinator with TLS or a clients file refuses this process's calls, but works.
+            if is_resumed && let Err(reason) = resume::resume(&control, &given.subscribe).await {
+                tracing::warn!(%reason, "cannot clean up after the last run");
+            }
             let servers = start(given, &urls, insecure, &control, &home).await?;
             let banner = Banner {
                 listen,
@@ -104,7 +124,7 @@ pub(crate) async fn run(given: &Dev, output: Output) -> Result<(), Failure> {
                 let names = &control.databases.names;
                 let is_database = |resource: &str| names.database_of(resource).is_some();
                 let open = settle::has_branches(&control.coordinator, is_database).await;
-                directory.disable_cleanup(open != Some(false));
+                keep_home(open != Some(false));
             };
             tokio::select! {
                 () = stop => {}
@@ -114,7 +134,7 @@ pub(crate) async fn run(given: &Dev, output: Output) -> Result<(), Failure> {
         served
     };
     let left = serve::until_stopped(settings, beside).await?;
-    let text = shutdown_message(&left, !urls.is_empty());
+    let text = shutdown_message(&left, address.is_some(), !urls.is_empty());
     serve::print_summary(&left, &text, output)
 }
 
@@ -135,18 +155,18 @@ fn check_flags(given: &Dev, urls: &[DatabaseUrl]) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Returns the coordinator's settings, and the temporary directory that they name.
-fn settings(given: &Dev) -> Result<(Settings, TempDir, Arc<Home>), Failure> {
+/// Returns the coordinator's settings, apart from its data directory.
+fn settings(given: &Dev) -> Result<Settings, Failure> {
     let mut flags = given.settings.flags.iter();
     if flags.any(|(flag, _)| flag == "data-dir") {
         return Err(Failure::usage(
-            "accede dev keeps no data, so it takes no --data-dir; use accede serve --data-dir",
+            "accede dev uses a temporary directory, so it takes no --data-dir; use accede serve --data-dir",
         ));
     }
     let mut settings = check_config::load(&given.settings)?;
     if settings.server.store.is_some() {
         return Err(Failure::usage(format!(
-            "{}: accede dev keeps no data, so it takes no store; use accede serve --store",
+            "{}: accede dev uses a temporary directory, so it takes no store; use accede serve --store",
             settings.place_of("store")
         )));
     }
@@ -160,13 +180,6 @@ fn settings(given: &Dev) -> Result<(Settings, TempDir, Arc<Home>), Failure> {
             )));
         }
     }
-    let directory = temporary_directory(&settings)?;
-    let home = Home::lock(directory.path()).map_err(|error| {
-        let path = directory.path().display();
-        Failure::failed(format!(
-            "cannot lock {path}: {error}; set TMPDIR to a local directory"
-        ))
-    })?;
     let is_default = |key| settings.place_of(key) == Place::Default;
     let (small, quiet) = (is_default("segment_bytes"), is_default("log_filter"));
     let mut set = |flag, value: &str| settings.set(flag, value).map_err(Failure::usage);
@@ -176,13 +189,56 @@ fn settings(given: &Dev) -> Result<(Settings, TempDir, Arc<Home>), Failure> {
     if quiet {
         set("log-filter", "warn,sqlx=error")?;
     }
-    set("data-dir", &home.data().to_string_lossy())?;
     settings.server.for_trials();
-    Ok((settings, directory, Arc::new(home)))
+    Ok(settings)
+}
+
+/// What running services know the coordinator by, unless each run gets another port.
+fn fixed_address(settings: &Settings) -> Option<String> {
+    let (listen, cluster) = (settings.server.listen, settings.server.cluster_id?);
+    (listen.port() != 0).then(|| format!("{} {cluster}", dialed(listen)))
+}
+
+/// Gives the coordinator the directory of the last run at `address`, or else a new one. Only a new
+/// directory comes with a guard that deletes it.
+fn home(
+    settings: &mut Settings,
+    address: Option<&str>,
+) -> Result<(Arc<Home>, Option<TempDir>), Failure> {
+    let directory = temporary_directory(settings)?;
+    let new = Home::lock(directory.path()).map_err(|error| {
+        let path = directory.path().display();
+        Failure::failed(format!(
+            "cannot lock {path}: {error}; set TMPDIR to a local directory"
+        ))
+    })?;
+    let left = address.map_or(Ok(None), |address| new.left_to(address));
+    let left = left.map_err(|_| {
+        Failure::failed(format!(
+            "another accede dev is using {}; stop that one, or choose another address with --listen",
+            settings.server.listen
+        ))
+    })?;
+    let (home, created) = match left {
+        None => (new, Some(directory)),
+        Some(left) => {
+            // This comes before the start, because it is also the remedy for a damaged log.
+            let notice = format!(
+                "Continuing where the last run on this port ended. To start afresh, stop this one \
+                 and delete {}",
+                left.path().display()
+            );
+            output::write_line(&mut io::stderr(), &notice)?;
+            (left, None)
+        }
+    };
+    let data = home.data();
+    (settings.set("data-dir", &data.to_string_lossy())).map_err(Failure::usage)?;
+    Ok((Arc::new(home), created))
 }
 
 /// Chooses the secret, and lets the coordinator call loopback URLs with it.
-fn secret(given: &Dev, settings: &mut Settings) -> Result<Secret, Failure> {
+fn secret(given: &Dev, settings: &mut Settings, home: &Home) -> Result<Secret, Failure> {
     let mut choose = |text: String, is_random| {
         let chosen = settings.server.call_loopback(&text);
         chosen.map(|()| Secret { text, is_random })
@@ -204,10 +260,16 @@ fn secret(given: &Dev, settings: &mut Settings) -> Result<Secret, Failure> {
         }
         None => {}
     }
+    // Running services still verify calls with the last run's secret.
+    if let Some(Ok(secret)) = home.read(SECRET).map(|text| choose(text, true)) {
+        return Ok(secret);
+    }
     // Without + and /, a double click selects all of it.
     let bytes: [u8; 24] = rand::random();
     let text = BASE64_STANDARD.encode(bytes).replace(['+', '/'], "A");
-    choose(format!("whsec_{text}"), true).map_err(Failure::failed)
+    let secret = choose(format!("whsec_{text}"), true).map_err(Failure::failed)?;
+    home.write(SECRET, &secret.text).map_err(Failure::failed)?;
+    Ok(secret)
 }
 
 /// Adds the subscriptions, and starts the proxies. Returns the server of each URL.
@@ -275,10 +337,15 @@ fn temporary_directory(settings: &Settings) -> Result<TempDir, Failure> {
     })
 }
 
-fn shutdown_message(left: &Left, has_databases: bool) -> String {
+fn shutdown_message(left: &Left, has_fixed_port: bool, has_databases: bool) -> String {
     let open = left.undecided + left.unfinished + left.stuck;
     let count = text::count(open, "transaction");
     match open {
+        0 if has_fixed_port => "Stopped. No transactions are left unfinished.".to_owned(),
+        _ if has_fixed_port => format!(
+            "Stopped with {count} unfinished. The next start on this port rolls back what is \
+             undecided, and finishes the rest."
+        ),
         0 => "Stopped. No transactions were open, and no data was kept.".to_owned(),
         _ if has_databases => format!(
             "Stopped with {count} unfinished. The next start finishes the SQL, but pending \

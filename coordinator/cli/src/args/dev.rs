@@ -11,9 +11,12 @@ use super::{
 /// The arguments of `accede dev`.
 #[derive(Debug, Args)]
 #[command(after_help = "\
-It calls any URL on 127.0.0.1 or localhost, for actions, saga steps and messages. Its data directory
-is removed when it stops (Ctrl-C). Databases that were used with one development coordinator also work
-with the next.
+It calls any URL on 127.0.0.1 or localhost, for actions, saga steps and messages. Databases that were
+used with one development coordinator also work with the next.
+
+You can stop it (Ctrl-C) and start it again while your services run. Its log stays in a temporary
+directory, and the next run on the same port continues it and rolls back what was undecided. With port
+0, each run has a new log.
 
 With --database, connect your service, migrations and tests to the proxy, which serves every database
 of that server. An empty database, and one that you did not name, gets Accede's tables only when a
@@ -46,7 +49,7 @@ pub(crate) struct Dev {
     /// Deliver a topic's messages to a URL. May be repeated.
     #[arg(long, value_name = "TOPIC=URL", value_parser = topic_and_url)]
     pub(crate) subscribe: Vec<(String, String)>,
-    /// The secret that signs calls to services. Defaults to WEBHOOK_SECRET, or else a random one.
+    /// The secret that signs calls to services. Defaults to WEBHOOK_SECRET, or else a random one that the next run keeps.
     #[arg(long, value_name = "whsec_…")]
     pub(crate) secret: Option<String>,
     /// Also stop when the standard input ends, so as not to outlive a test run.

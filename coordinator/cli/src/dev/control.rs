@@ -19,13 +19,20 @@ use serde::{Deserialize, de::IgnoredAny};
 use serde_json::{Value, json};
 use tokio::{net::TcpListener, sync::Mutex};
 
-use super::{databases::Databases, settle, snapshot};
+use super::{databases::Databases, names::Names, settle, snapshot};
 use crate::{
     client::{Coordinator, Target},
     failure::Failure,
 };
 
 const DEFAULT_SETTLE_MS: u32 = 10_000;
+
+pub(super) const SUBSCRIPTION_PREFIX: &str = "dev.";
+
+/// The name of a subscription, by its position among those of this run.
+pub(super) fn subscription_name(position: usize) -> String {
+    format!("{SUBSCRIPTION_PREFIX}{}", position + 1)
+}
 
 pub(super) struct Control {
     pub(super) coordinator: Target,
@@ -72,10 +79,10 @@ type Body<T> = Result<Json<T>, JsonRejection>;
 type Answer = Result<Json<Value>, Refusal>;
 
 impl Control {
-    pub(super) fn new(coordinator: Target) -> Self {
+    pub(super) fn new(coordinator: Target, names: Names) -> Self {
         Self {
             coordinator,
-            databases: Arc::default(),
+            databases: Arc::new(Databases::new(names)),
             subscriptions: Mutex::default(),
         }
     }
@@ -107,7 +114,7 @@ impl Control {
         let request = AddSubscriptionRequest {
             subscription: Some(Subscription {
                 topic: wanted.topic.clone(),
-                name: format!("dev.{}", known.unwrap_or(all.len()) + 1),
+                name: subscription_name(known.unwrap_or(all.len())),
             }),
             url: wanted.url.clone(),
         };

@@ -290,7 +290,9 @@ impl Database {
             names.vacate(&place(session).await?);
         }
         if names.knows(&place(session).await?) {
-            session.create_tables(&url, self.server.captures).await?;
+            session
+                .repair_tables(&url, self.server.captures, cluster)
+                .await?;
         } else {
             session.check_no_other_agent().await?;
             leftovers::recover(session, &self.server, &self.name).await?;
@@ -299,7 +301,7 @@ impl Database {
             .values("SELECT database_id FROM accede_meta")
             .await?;
         let id = id.parse().unwrap_or_else(|_| Uuid::new_v4());
-        let (resource, id) = names.assign(&place(session).await?, &self.name, id);
+        let (resource, id) = names.assign(&place(session).await?, &self.name, id)?;
         // The relay of a killed process would keep its lease for several seconds.
         let claim = format!(
             "UPDATE accede_meta SET database_id = '{id}', cluster_id = '{cluster}';

@@ -21,13 +21,19 @@ use crate::failure::Failure;
 /// How often each agent's tables are checked, for changes that no client has announced.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 
-#[derive(Default)]
 pub(super) struct Databases {
     pub(super) names: Arc<Names>,
     all: Mutex<Vec<Arc<Database>>>,
 }
 
 impl Databases {
+    pub(super) fn new(names: Names) -> Self {
+        Self {
+            names: Arc::new(names),
+            all: Mutex::default(),
+        }
+    }
+
     /// Starts a proxy for each server, and prepares the named databases. Returns the server of each
     /// URL.
     pub(super) async fn start(

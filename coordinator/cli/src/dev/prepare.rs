@@ -151,6 +151,27 @@ impl Session {
         let blocked = "an open transaction keeps Accede's tables locked; end it";
         let created = created.map_err(|_| blocked)?;
         created.map_err(|error| sentence(&error))?;
+        self.install_capture(captures).await
+    }
+
+    /// Like [`Self::create_tables`], for tables that this coordinator has used before. Its prepared
+    /// branches would block a repair, and end only once the database has an agent again.
+    pub(super) async fn repair_tables(
+        &mut self,
+        url: &str,
+        captures: bool,
+        cluster: Uuid,
+    ) -> Result<(), String> {
+        if self.contents().await?.has_undo_log {
+            let branches = self.rows(&(self.dialect().branches)(cluster)).await?;
+            if branches.iter().any(|branch| !branch[1].is_empty()) {
+                return self.install_capture(captures).await;
+            }
+        }
+        self.create_tables(url, captures).await
+    }
+
+    async fn install_capture(&mut self, captures: bool) -> Result<(), String> {
         if captures {
             let sql = format!("SET LOCAL lock_timeout = '5s'; {CAPTURE_FUNCTIONS}");
             let created = self.rows(&sql).await;

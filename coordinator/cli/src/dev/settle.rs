@@ -3,8 +3,9 @@
 use std::{pin::pin, time::Duration};
 
 use accede_proto::v1::{
-    GetStatusRequest, GetTransactionRequest, ListResourcesRequest, ListSubscriptionsRequest,
-    ListTransactionsRequest, RollBackRequest, Status, TransactionDetail, TransactionSummary,
+    Decision, GetStatusRequest, GetTransactionRequest, ListResourcesRequest,
+    ListSubscriptionsRequest, ListTransactionsRequest, RollBackRequest, Status, TransactionDetail,
+    TransactionSummary,
 };
 use tokio::time::{sleep, timeout};
 use tonic::Code;
@@ -109,7 +110,9 @@ async fn progress(client: &mut Coordinator) -> Result<u64, Failure> {
 }
 
 /// Lists the transactions that have not ended. Messages at the coordinator are among them.
-async fn unfinished(client: &mut Coordinator) -> Result<Vec<TransactionSummary>, Failure> {
+pub(super) async fn unfinished(
+    client: &mut Coordinator,
+) -> Result<Vec<TransactionSummary>, Failure> {
     use Status::*;
     let statuses = [
         Active,
@@ -198,6 +201,22 @@ pub(super) async fn finish_branches(coordinator: &Target, resource: &str) {
     let _ = timeout(LAST_BRANCHES, wait).await;
 }
 
+/// Rolls a transaction back and tells the user, unless it has committed in the meantime.
+pub(super) async fn roll_back(client: &mut Coordinator, active: &TransactionSummary, reason: &str) {
+    let request = RollBackRequest {
+        xid: active.xid,
+        reason: reason.to_owned(),
+    };
+    let outcome = client.transactions.roll_back(request).await;
+    if outcome.is_ok_and(|outcome| outcome.get_ref().decision() == Decision::RollBack) {
+        let (xid, name) = (active.xid, &active.name);
+        tracing::warn!(
+            name,
+            "rolling back the undecided transaction {xid:016x}, because {reason}"
+        );
+    }
+}
+
 /// Rolls back the open transactions, and waits a moment until all have finished.
 pub(super) async fn wind_down(coordinator: &Target) {
     let wait = async {
@@ -210,12 +229,7 @@ pub(super) async fn wind_down(coordinator: &Target) {
                 return Some(());
             }
             for active in open.iter().filter(|one| one.status() == Status::Active) {
-                let (xid, reason) = (active.xid, "accede dev is stopping".to_owned());
-                // It may have been decided in the meantime.
-                let _ = client
-                    .transactions
-                    .roll_back(RollBackRequest { xid, reason })
-                    .await;
+                roll_back(&mut client, active, "accede dev is stopping").await;
             }
             sleep(POLL_INTERVAL).await;
         }

@@ -207,6 +207,8 @@ pub(crate) async fn follow(page: &str, start: &Path, path: &str) -> anyhow::Resu
         logs: home.path().to_path_buf(),
         variables: BTreeMap::from([
             ("PATH", format!("{bin}:{path}")),
+            // Otherwise `accede dev` would continue the log of an earlier test that had its port.
+            ("TMPDIR", home.path().display().to_string()),
             ("CURL_HOME", home.path().display().to_string()),
             ("CARGO_INSTALL_ROOT", installed.display().to_string()),
             ("npm_config_prefix", installed.display().to_string()),

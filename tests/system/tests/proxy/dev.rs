@@ -3,6 +3,7 @@
 mod control;
 mod mysql;
 mod recovery;
+mod restarts;
 mod runners;
 mod starts;
 
@@ -112,7 +113,10 @@ impl Dev {
         let mut command = Command::new(binary());
         without_settings(command.as_std_mut());
         command.args(["dev", "--json", "--until-stdin-closes"]);
-        command.args(["--listen", "127.0.0.1:0"]).args(flags);
+        command.args(flags);
+        if !flags.contains(&"--listen") {
+            command.args(["--listen", "127.0.0.1:0"]);
+        }
         if flags.contains(&"--database") && !flags.contains(&"--proxy-listen") {
             command.args(["--proxy-listen", "127.0.0.1:0"]);
         }

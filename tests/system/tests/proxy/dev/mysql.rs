@@ -88,6 +88,23 @@ async fn a_missing_database_is_created_and_stays_empty_until_its_first_xid() -> 
 }
 
 #[tokio::test]
+async fn a_restart_on_the_same_port_rolls_back_what_was_undecided() -> Result<()> {
+    let (shop, mut direct) = with_stock().await?;
+    let listen = format!("127.0.0.1:{}", free_port());
+    let flags = ["--listen", &listen, "--database", &shop.url];
+    let dev = Dev::start(&flags).await?;
+    let undecided = session(&dev).await?.write(&dev, TAKE).await?;
+
+    let dev = dev.restart(&flags).await?;
+    dev.check_rolled_back(undecided).await?;
+    assert_eq!(direct.run(COUNT).await?, "100");
+    let mut client = session(&dev).await?;
+    client.run(TAKE).await?;
+    client.check_transactions(&dev).await?;
+    dev.stop().await
+}
+
+#[tokio::test]
 async fn a_test_runner_creates_and_drops_its_database_again_and_again() -> Result<()> {
     let shop = empty().await?;
     let system = shop.url.replace(&shop.name, "mysql");

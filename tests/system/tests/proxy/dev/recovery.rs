@@ -5,14 +5,14 @@ use accede_rm_agent::proxied::development::undo_abandoned;
 use super::*;
 
 /// Keeps the agent from deleting undo records, until [`ALLOW`].
-const BLOCK: &str = "
+pub(super) const BLOCK: &str = "
 CREATE FUNCTION block() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN RAISE 'blocked'; END $$;
 CREATE TRIGGER block BEFORE DELETE ON undo_log EXECUTE FUNCTION block()";
-const ALLOW: &str = "DROP FUNCTION block CASCADE";
+pub(super) const ALLOW: &str = "DROP FUNCTION block CASCADE";
 
 impl Dev {
     /// Takes one unit in each database, in a transaction that stays open.
-    async fn take_in(&self, databases: [&Database; 2]) -> Result<Xid> {
+    pub(super) async fn take_in(&self, databases: [&Database; 2]) -> Result<Xid> {
         let xid = self.begin().await?;
         for database in databases {
             let mut client = self.client(&database.name).await?;
