@@ -139,6 +139,7 @@ impl<P> Builder<P> {
         let client = steps.fold(client, |client, configure| configure(client));
         let client = client.safety(SAFETY_LEVEL).build()?;
 
+        accede_rm_agent::use_sqlx_errors();
         let has_agent = settings.has_agent || database.add.is_some();
         let mut agent = settings.agent.coordinator(&coordinator);
         if let Some(add) = database.add {

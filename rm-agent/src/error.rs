@@ -71,17 +71,17 @@ pub enum Error {
     /// The pool accepts writes only inside a global transaction, but none is active in this task.
     /// Nothing was written. This is a bug in the application, so a retry does not help.
     ///
-    /// Remedy: Propagate the XID: cover the route with `IncomingXidLayer`, add
-    /// `StrictOutgoingXidMiddleware` or `StrictGrpcXid` to the caller's client, and start tasks with
-    /// `spawn_in_transaction`. Wrap work that must never join a global transaction in `local`, or let
-    /// `LocalIncomingXidLayer` do that for requests without an XID.
+    /// Remedy: Propagate the XID: cover the route with `accede.layer()`, call it through
+    /// `accede.http(…)` or `StrictGrpcXid`, and start tasks with `spawn_in_transaction`. Start a
+    /// background worker with `accede.spawn`, and wrap other work without a transaction in `local`.
     #[error(
         "a write to {resource} was attempted without a global transaction, but its pool \
-         requires one. Common causes: the route is not covered by IncomingXidLayer (in axum, \
-         routes added after `.layer(…)` are not); the caller's client has no \
-         StrictOutgoingXidMiddleware or StrictGrpcXid; the task was started with `tokio::spawn` \
-         instead of `spawn_in_transaction`. Wrap work that must never join a global \
-         transaction in `local`, or let LocalIncomingXidLayer do that for requests without an XID"
+         requires one. Common causes: the route is not covered by `accede.layer()` or \
+         IncomingXidLayer (in axum, routes added after `.layer(…)` are not); the caller's client is \
+         not from `accede.http(…)`, and has no StrictOutgoingXidMiddleware or StrictGrpcXid; the \
+         task was started with `tokio::spawn` instead of `spawn_in_transaction`. Start a background \
+         worker with `accede.spawn`, and wrap other work that must never join a global transaction \
+         in `local`"
     )]
     WriteOutsideTransaction {
         /// The database's resource name.

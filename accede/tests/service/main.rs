@@ -3,6 +3,7 @@
 mod databases;
 mod error_types;
 mod handlers;
+mod ordinary;
 mod process;
 mod support;
 mod testing;

@@ -40,8 +40,7 @@ async fn service_starts_reads_and_stops_at_once_without_a_coordinator() -> Resul
 
 #[tokio::test]
 async fn ordinary_writes_run_in_the_body_of_a_test_but_not_in_a_lost_task() -> Result<()> {
-    let coordinator = Coordinator::start().await?;
-    use_coordinator(coordinator.url()).await?;
+    use_coordinator(nowhere()).await?;
     let pool = PgPool::connect(&fresh_database().await?).await?;
     let pool = Accede::for_test(&pool).await?.pool();
     insert(&pool, "body").await?;

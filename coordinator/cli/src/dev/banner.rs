@@ -49,7 +49,7 @@ impl Banner<'_> {
         let (listen, address) = (self.listen, dialed(self.listen));
         let mut lines = vec![
             format!(
-                "A development coordinator is listening on http://{listen}. It keeps no data; \
+                "A development coordinator is listening on http://{listen}. Its data is temporary; \
                  Ctrl-C stops it."
             ),
             match self.has_console {

@@ -15,6 +15,7 @@ use crate::{
         table::Table,
     },
     error::{Error, sql_state},
+    limits,
     store::transaction::missed::{self, ConstraintFailure, NamedRows},
 };
 
@@ -131,10 +132,7 @@ impl AtConnection {
             return Err(is_locked());
         }
         // A function may have locked the table in this very transaction.
-        let found = timeout(
-            self.pool.lock_wait(),
-            self.pool.phase_two().fetch_all(named),
-        );
+        let found = timeout(limits::LOCK_WAIT, self.pool.phase_two().fetch_all(named));
         let found = match found.await.map_err(|_| is_locked())? {
             Ok(found) => found,
             Err(error) if sql_state(&error).is_some() => {

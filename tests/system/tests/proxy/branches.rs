@@ -418,7 +418,9 @@ async fn write_that_fires_a_notify_trigger_is_refused_unless_the_trigger_is_allo
     let strict = f.proxy(&[]).await?;
     let mut client = strict.client_in(xid).await?;
     assert_eq!(client.run(TAKE).await?, "error 0A000, idle");
-    let warns_of_workers = client.error.contains("a job library's worker does not wait");
+    let warns_of_workers = client
+        .error
+        .contains("a job library's worker does not wait");
     assert!(warns_of_workers, "{}", client.error);
     let lenient = f.proxy(&["--allow-trigger", "stock:tell"]).await?;
     lenient.client_in(xid).await?.ok(&[TAKE]).await?;
