@@ -6,10 +6,11 @@ use accede::{Accede, AtPool, AtTransaction, client::Options, local, schema, tran
 use accede_tests::eventually;
 use anyhow::Result;
 use futures_util::FutureExt as _;
-use sqlx::Executor as _;
+use sqlx::{Executor as _, postgres::PgDatabaseError};
 
 use crate::support::{Coordinator, fresh_database, insert, rooms};
 
+const LOCK_ROWS: &str = "SELECT room FROM booking FOR UPDATE NOWAIT";
 const CONNECTIONS: u32 = 4;
 const LONG: Duration = Duration::from_secs(3_600);
 const SOON: Duration = Duration::from_secs(60);
@@ -101,6 +102,15 @@ async fn errors_have_the_forms_that_sqlx_gives_them() -> Result<()> {
     assert_eq!(code.as_deref(), Some("40001"), "{conflict}");
     assert!(accede::Error::from(conflict).is_conflict());
 
+    local(insert(&pool, "attic")).await?;
+    let mut other = pool.plain().begin().await?;
+    other.execute(LOCK_ROWS).await?;
+    let locked = local(pool.execute(LOCK_ROWS)).await;
+    let locked = locked.expect_err("the other has the row");
+    let answer = locked.as_database_error().expect("a database error");
+    assert_eq!(answer.downcast_ref::<PgDatabaseError>().code(), "55P03");
+    other.rollback().await?;
+
     let mut aborted = local(pool.begin()).await?;
     aborted.execute("SELECT 1 / 0").await.expect_err("by zero");
     aborted.commit().await?;
@@ -115,6 +125,27 @@ async fn errors_have_the_forms_that_sqlx_gives_them() -> Result<()> {
     drop(taken);
     pool.close().await;
     assert!(pool.is_closed() && pool.size() == 0);
+    Ok(())
+}
+
+#[tokio::test]
+async fn lock_timeout_ends_the_wait_for_an_undecided_row() -> Result<()> {
+    let coordinator = Coordinator::start().await?;
+    let accede = small_service(&coordinator, LONG).await?;
+    let pool = accede.pool();
+    let order = Options::new("order").timeout(LONG);
+    let global = accede.client().begin(order).await?;
+    global.scope(insert(&pool, "sea")).await?;
+    for sql in [
+        LOCK_ROWS,
+        "SET LOCAL lock_timeout = '50ms'; SELECT FROM booking WHERE room = 'sea' FOR UPDATE",
+    ] {
+        let mut tx = local(pool.begin()).await?;
+        let locked = tokio::time::timeout(SOON, tx.execute(sql)).await?;
+        let error = locked.expect_err("the row is undecided");
+        let code = error.as_database_error().and_then(|error| error.code());
+        assert_eq!(code.as_deref(), Some("55P03"), "{error}");
+    }
     Ok(())
 }
 

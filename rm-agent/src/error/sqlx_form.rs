@@ -13,12 +13,13 @@ use std::{
 use sqlx::error::{DatabaseError, ErrorKind};
 
 use super::Error;
-use crate::store::postgres::codes;
+use crate::{registrar::RefusalCode, store::postgres::codes};
 
 static IS_ON: AtomicBool = AtomicBool::new(false);
 
-/// From now on, a conflict has SQLSTATE 40001, an exhausted pool returns `PoolTimedOut`, and an
-/// ordinary transaction that PostgreSQL has aborted "commits" as with sqlx.
+/// From now on, a conflict has SQLSTATE 40001, a lock wait that times out 55P03, an exhausted pool
+/// returns `PoolTimedOut`, and an ordinary transaction that PostgreSQL has aborted "commits"
+/// as with sqlx.
 #[doc(hidden)]
 pub fn use_sqlx_errors() {
     IS_ON.store(true, Ordering::Relaxed);
@@ -36,13 +37,17 @@ pub(crate) fn for_application(error: sqlx::Error) -> sqlx::Error {
             sqlx::Error::PoolTimedOut
         }
         Some(Error::LocalLockTimedOut { .. }) => as_database_error(error),
-        Some(own) if own.is_retryable() => as_database_error(error),
+        Some(own) if own.is_retryable() || has_timed_out(own) => as_database_error(error),
         _ => error,
     }
 }
 
+fn has_timed_out(error: &Error) -> bool {
+    matches!(error, Error::Refused(refused) if refused.code == RefusalCode::LockWaitTimedOut)
+}
+
 /// Turns an error of the agent into `sqlx::Error::Database`, where [`Error::from_sqlx`] still finds it.
-pub(crate) fn as_database_error(error: sqlx::Error) -> sqlx::Error {
+fn as_database_error(error: sqlx::Error) -> sqlx::Error {
     match error {
         sqlx::Error::AnyDriverError(inner) => match inner.downcast::<Error>() {
             Ok(own) => sqlx::Error::Database(Box::new(AgentError {
@@ -55,7 +60,7 @@ pub(crate) fn as_database_error(error: sqlx::Error) -> sqlx::Error {
     }
 }
 
-/// A conflict, or a database's error that the agent has explained.
+/// A conflict, a timeout, or a database's error that the agent has explained.
 #[derive(Debug)]
 struct AgentError {
     own: Error,
@@ -89,8 +94,11 @@ impl DatabaseError for AgentError {
     }
 
     fn code(&self) -> Option<Cow<'_, str>> {
-        let conflict = Some(codes::SERIALIZATION_FAILURE.into());
-        self.original().map_or(conflict, |it| it.code())
+        let own = match has_timed_out(&self.own) {
+            true => codes::LOCK_NOT_AVAILABLE,
+            false => codes::SERIALIZATION_FAILURE,
+        };
+        self.original().map_or(Some(own.into()), |it| it.code())
     }
 
     /// sqlx downcasts through this method, so the driver's own error type is found too.

@@ -47,7 +47,7 @@ use super::{
 };
 use crate::{
     context::Kind,
-    error::{Error, is_retryable, sqlx_form},
+    error::{Error, is_retryable},
 };
 
 /// A local transaction on a connection of an [`AtPool`].
@@ -340,13 +340,7 @@ impl<DB: Dialect> AtConnection<DB> {
             self.is_aborted = self.is_ordinary() && branch.begun.is_some() && DB::aborts(&error);
         }
         self.holder = retry::holder_in(&error);
-        let error = fail_with::<DB>(&mut self.state, &mut self.retryable, error);
-        match Error::from_sqlx(&error) {
-            Some(Error::LocalLockTimedOut { .. }) if self.is_ordinary() => {
-                sqlx_form::as_database_error(error)
-            }
-            _ => error,
-        }
+        fail_with::<DB>(&mut self.state, &mut self.retryable, error)
     }
 }
 

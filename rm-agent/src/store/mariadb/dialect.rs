@@ -322,6 +322,10 @@ impl Dialect for MySql {
         failure::is_statement_level_error(error)
     }
 
+    fn continues_after(error: &sqlx::Error) -> bool {
+        error_number(error) == Some(codes::LOCK_WAIT_TIMEOUT)
+    }
+
     fn refuses_write(error: &sqlx::Error, _: bool) -> bool {
         error_number(error) == Some(codes::CANT_EXECUTE_IN_READ_ONLY_TRANSACTION)
     }

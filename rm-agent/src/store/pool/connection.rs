@@ -283,6 +283,14 @@ impl<DB: Poolable> PooledConnection<DB> {
         (DB::CONTINUES || !self.interrupted) && !DB::is_poisoned(&self.session)
     }
 
+    /// Makes sure that nobody uses the connection after its current borrower.
+    pub(in crate::store) fn retire(&mut self) {
+        self.checkouts = self.checkouts.max(limits::LOANS);
+        if let Some(connection) = &mut self.connection {
+            connection.close_on_drop();
+        }
+    }
+
     /// Records that a transaction may be open.
     pub(in crate::store) fn mark_dirty(&mut self) {
         self.clean = false;

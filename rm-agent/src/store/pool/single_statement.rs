@@ -30,7 +30,7 @@ impl<DB: Dialect> AtPool<DB> {
         statement: Statement<DB>,
     ) -> Result<Steps<'_, DB>, sqlx::Error> {
         let kind = self.kind();
-        if matches!(kind, Kind::Ordinary) && !Text::of(&statement).needs_transaction() {
+        if matches!(kind, Kind::Ordinary) && !Text::is_simple(&statement) {
             return Ok(self.start_on_connection(statement));
         }
         let statement = match DB::run_direct(self, statement, kind).await? {
@@ -43,13 +43,9 @@ impl<DB: Dialect> AtPool<DB> {
                 let run = self.run_in_own_transaction(statement, kind).await;
                 run.map_err(|error| self.name_refusal(error, true))?
             }
-            Kind::Ordinary => match self.run_with_retries(&statement, kind).await {
-                Err(error) if DB::needs_autocommit(&error) => {
-                    return Ok(self.start_on_connection(statement));
-                }
-                steps => steps?,
-            },
-            Kind::Checked(_) | Kind::Branch(_) => self.run_with_retries(&statement, kind).await?,
+            Kind::Ordinary | Kind::Checked(_) | Kind::Branch(_) => {
+                self.run_with_retries(&statement, kind).await?
+            }
         };
         Ok(replay::<DB>(steps))
     }

@@ -44,6 +44,8 @@ pub(super) struct TableInfo {
     pub(super) reader: u32,
     /// Row-level security hides rows of the table from the role that read this metadata.
     pub(super) row_security: bool,
+    /// The role that read this metadata may read all of the table's columns.
+    pub(super) may_read: bool,
     /// The role that read this metadata may run SELECT … FOR UPDATE on the table.
     pub(super) may_lock: bool,
     /// The capture is installed on the table.
@@ -158,6 +160,7 @@ pub(super) async fn read_table(
         obstacle,
         reader: read_oid(&row, row.len() - 1)?,
         row_security: row.try_get(5)?,
+        may_read: row.try_get(17)?,
         may_lock: row.try_get(15)?,
         has_capture: row.try_get(16)?,
         triggers,

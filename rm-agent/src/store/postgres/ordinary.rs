@@ -10,7 +10,7 @@ use super::{
     optional::OptionalFunction, settings::Names, undecided, undone,
 };
 use crate::{
-    at::postgres::skim::has_word,
+    at::postgres::{skim::has_word, timeouts::is_local_setting},
     error::{Error, sql_state},
     limits,
     registrar::RowLocks,
@@ -178,6 +178,9 @@ impl AtConnection {
         let sql = statement.sql.as_str();
         if mentions(sql, &["DEALLOCATE", "DISCARD"]) {
             *self.pooled.session() = Session::default();
+        }
+        if is_local_setting(sql).is_some() {
+            self.own_branch().turns.timeouts.note(sql);
         }
         self.note_settings(statement);
         self.note_table_lock(sql);

@@ -73,6 +73,8 @@ pub(in crate::store) enum Plan {
         misses: Misses,
         /// See [`LockingRead::locks_only_keys`].
         locks_only_keys: bool,
+        /// See [`Plan::needs_more_privileges`].
+        needs_more_privileges: bool,
     },
     /// A write, rewritten to return the changed rows' images in its last columns.
     Write(Box<WritePlan>),
@@ -84,6 +86,22 @@ pub(in crate::store) enum Plan {
     /// Runs the inner plan, and fails if more rows were written than it reports. Used without the
     /// capture, when the named function is declared not to write but might.
     Counted(Box<Plan>, String),
+}
+
+impl Plan {
+    /// Whether the database may refuse the rewritten statement, which reads whole rows, although it
+    /// would accept the original.
+    fn needs_more_privileges(&self) -> bool {
+        match self {
+            Self::Write(write) => write.needs_more_privileges,
+            Self::Locking {
+                needs_more_privileges,
+                ..
+            } => *needs_more_privileges,
+            Self::Captured(plan) | Self::Counted(plan, _) => plan.needs_more_privileges(),
+            _ => false,
+        }
+    }
 }
 
 /// Plans statements and caches the plans.
@@ -195,7 +213,7 @@ impl Planner {
     }
 
     /// Like [`plan`](Self::plan), but a statement that a branch must not run, although it writes and
-    /// locks no rows, counts as a read.
+    /// locks no rows, counts as a read. There is no plan if the role may not read the images.
     pub(super) async fn plan_ordinary(
         &self,
         sql: &str,
@@ -205,6 +223,10 @@ impl Planner {
             Err(Error::Statement { .. }) if self.planning(connection).spares_rows(sql).await? => {
                 Ok(Arc::new(Plan::Read))
             }
+            Ok(plan) if plan.needs_more_privileges() => Err(Error::Statement {
+                part: "its role may not read the whole rows".to_owned(),
+                advice: String::new(),
+            }),
             plan => plan,
         }
     }
@@ -373,9 +395,11 @@ impl Planning<'_> {
 
     async fn locking(&mut self, sql: &str, read: &LockingRead) -> Result<Plan, Error> {
         let mut tables = Vec::with_capacity(read.tables.len());
+        let mut needs_more_privileges = false;
         for locked in &read.tables {
             let info = self.table(&locked.table).await?;
             check_obstacle(&info)?;
+            needs_more_privileges |= !info.may_read;
             tables.push(Arc::clone(&info.table));
         }
         let references: Vec<&Table> = tables.iter().map(|table| &**table).collect();
@@ -386,6 +410,7 @@ impl Planning<'_> {
             wait: read.wait,
             misses: Misses::new(read.expected),
             locks_only_keys: read.locks_only_keys,
+            needs_more_privileges,
         })
     }
 

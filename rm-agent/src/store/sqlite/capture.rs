@@ -75,24 +75,8 @@ impl Capture {
         Ok(capture)
     }
 
-    /// Lets the rest of the transaction change any number of rows. The log's entries then get negative
-    /// numbers, which its limit accepts. That is cheaper than creating the triggers again.
-    pub(super) async fn lift_limit(
-        &self,
-        connection: &mut SqliteConnection,
-    ) -> Result<(), sqlx::Error> {
-        if self.log_root.is_some() {
-            let script = format!(
-                "DELETE FROM temp.{LOG}; INSERT INTO temp.{LOG} (seq) VALUES ({})",
-                i64::MIN / 2
-            );
-            let script = sqlx::raw_sql(sqlx::AssertSqlSafe(script));
-            script.execute(connection).await?;
-        }
-        Ok(())
-    }
-
-    /// Drops the triggers and the log, which would keep DDL from changing their tables.
+    /// Drops the triggers and the log, which limit the number of rows and keep DDL from changing
+    /// their tables.
     pub(super) async fn remove(connection: &mut SqliteConnection) -> Result<(), sqlx::Error> {
         let objects = sqlx::query_as(
             "SELECT type, name FROM temp.sqlite_schema \

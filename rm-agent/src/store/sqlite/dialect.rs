@@ -170,10 +170,7 @@ impl Dialect for Sqlite {
         _: &'c Statement,
         verb: Verb,
     ) -> BoxFuture<'c, Result<(), sqlx::Error>> {
-        match verb {
-            Verb::Definition | Verb::Script => Box::pin(connection.before_definition()),
-            _ => Box::pin(std::future::ready(Ok(()))),
-        }
+        Box::pin(connection.before_command(verb))
     }
 
     fn run_unplanned<'c>(

@@ -3,7 +3,7 @@
 //! No branch can commit while an ordinary transaction holds the write lock. So if nothing is
 //! undecided when it begins, its statements run unchanged, and it never asks the coordinator.
 
-use sqlx::SqliteConnection;
+use sqlx::{Sqlite, SqliteConnection};
 use tokio::time::sleep;
 
 use super::{AtConnection, AtPool, capture::Capture};
@@ -12,7 +12,11 @@ use crate::{
     error::Error,
     limits,
     registrar::{RefusalCode, Refused},
-    store::{phase_two::finish::UNDOABLE, transaction::ordinary::LOOKING},
+    store::{
+        dialect::Driver as _,
+        phase_two::finish::UNDOABLE,
+        transaction::ordinary::{LOOKING, text::Verb},
+    },
 };
 
 /// The transactions whose undo records are open.
@@ -66,11 +70,22 @@ impl AtConnection {
         }
     }
 
-    pub(super) async fn before_definition(&mut self) -> Result<(), sqlx::Error> {
+    /// Precedes a PRAGMA, DDL or another command.
+    pub(super) async fn before_command(&mut self, verb: Verb) -> Result<(), sqlx::Error> {
+        // Branches rely on the settings of their connections.
+        self.pooled.retire();
         if !self.autocommits {
-            self.run_rest_unplanned().await?;
-            self.own_branch().own.begun().session.capture = Capture::default();
+            return match verb {
+                Verb::Definition | Verb::Script => self.run_rest_unplanned().await,
+                _ => Ok(()),
+            };
         }
+        // The agent's own BEGIN is repeated if the database is busy, but this statement is not.
+        let wait = format!(
+            "PRAGMA busy_timeout = {}",
+            self.pool.lock_wait().as_millis()
+        );
+        Sqlite::send(self.pooled.get(), wait).await?;
         Capture::remove(self.pooled.get()).await
     }
 
@@ -88,6 +103,9 @@ impl AtConnection {
         branch.plans_nothing = true;
         let begun = branch.own.begun();
         begun.is_tracked = false;
-        begun.session.capture.lift_limit(self.pooled.get()).await
+        match std::mem::take(&mut begun.session.capture).log_root {
+            Some(_) => Capture::remove(self.pooled.get()).await,
+            None => Ok(()),
+        }
     }
 }

@@ -113,6 +113,7 @@ macro_rules! everywhere {
                 ordinary_write_with_unknown_rows_waits_for_its_tables,
                 commit_in_a_text_waits_for_undecided_rows,
                 ordinary_transaction_survives_migrations,
+                migration_waits_for_an_open_write,
                 read_on_an_acquired_connection_streams,
             }
             compared { generated_ordinary_work_gets_the_answers_of_sqlx }

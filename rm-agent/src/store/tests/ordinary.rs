@@ -8,7 +8,7 @@ use futures_util::TryStreamExt as _;
 use sqlx::Executor as _;
 
 use super::{Fixture, On, STOCK, TestDatabase, own, registrar::Event, run, xa::Server, xid};
-use crate::{Error, is_retryable, local, store::AtPool};
+use crate::{Error, is_retryable, limits, local, store::AtPool};
 
 const TAKE: &str = "UPDATE stock SET count = count - 1 WHERE product = 1";
 const TAKE_OTHER: &str = "UPDATE stock SET count = count - 1 WHERE product = 2";
@@ -231,4 +231,21 @@ pub(super) async fn ordinary_write_of_an_undone_value_is_refused<DB: Server>() {
     };
     assert!(is_retryable(&error), "{error}");
     assert_eq!(f.stock().await[0], "1,10,a");
+}
+
+pub(super) async fn migration_waits_for_an_open_write<DB: TestDatabase>() {
+    let f = Fixture::<DB>::new(STOCK).await;
+    f.branch(xid(1), &[TAKE]).await.expect("commits");
+    f.registrar.end(xid(1));
+    let mut writer = local(f.pool.begin()).await.expect("begins");
+    run(&mut writer, TAKE).await.expect("runs");
+    let index = local(run(&f.pool, "CREATE INDEX by_count ON stock (count)"));
+    // The statement must outlast this wait, which is longer than that of a branch on SQLite.
+    let mut index = std::pin::pin!(index);
+    let early = tokio::time::timeout(4 * limits::BUSY_STEP, &mut index).await;
+    early.expect_err("it waits for the writer");
+    writer.commit().await.expect("commits");
+    index.await.expect("it is created");
+    f.branch(xid(2), &[TAKE_OTHER]).await.expect("commits");
+    f.roll_back(xid(2), 1).await.expect("rolls back");
 }

@@ -80,7 +80,7 @@ impl<DB: Dialect> AtConnection<DB> {
         }
         if needs_other_cache || self.pooled.is_closed() {
             drop(self.pooled.take());
-            self.pooled = self.pool.acquire_for(kind).await?;
+            self.pooled = Box::pin(self.pool.acquire_for(kind)).await?;
         }
         (self.kind, self.state) = (kind, State::Idle);
         (self.modes, self.is_aborted) = (Modes::default(), false);
@@ -131,20 +131,22 @@ impl<DB: Dialect> AtConnection<DB> {
     }
 
     /// Runs a statement in its own transaction, and retries after transient refusals.
-    pub(super) async fn run_with_retries(
-        &mut self,
-        statement: &Statement<DB>,
-    ) -> Result<Vec<Step<DB>>, sqlx::Error> {
-        let is_locking = self.branch.is_some();
-        let mut retry = Retry::new(self.kind.lock_wait_limit(self.pool.lock_wait()));
-        loop {
-            match self.run_in_own_transaction(statement.clone()).await {
-                Err(error) if is_locking && retry.may_retry(&error) => {
-                    retry.pause(Some(&error)).await;
+    pub(super) fn run_with_retries<'c>(
+        &'c mut self,
+        statement: &'c Statement<DB>,
+    ) -> BoxFuture<'c, Result<Vec<Step<DB>>, sqlx::Error>> {
+        Box::pin(async move {
+            let is_locking = self.branch.is_some();
+            let mut retry = Retry::new(self.kind.lock_wait_limit(self.pool.lock_wait()));
+            loop {
+                match self.run_in_own_transaction(statement.clone()).await {
+                    Err(error) if is_locking && retry.may_retry(&error) => {
+                        retry.pause(Some(&error)).await;
+                    }
+                    steps => return steps,
                 }
-                steps => return steps,
             }
-        }
+        })
     }
 
     async fn run_in_own_transaction(

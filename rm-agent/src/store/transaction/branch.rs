@@ -101,9 +101,13 @@ impl<DB: Dialect> Branch<DB> {
         }
     }
 
-    /// The same for a wait at the coordinator.
+    /// The same for a wait at the coordinator. Ordinary work also keeps to the timeouts that it has set.
     pub(in crate::store) fn wait_limit(&self) -> Duration {
-        self.lock_wait().saturating_sub(limits::LOCK_WAIT_MARGIN)
+        let limit = self.lock_wait().saturating_sub(limits::LOCK_WAIT_MARGIN);
+        match self.is_ordinary() {
+            true => self.turns.timeouts.cap(limit),
+            false => limit,
+        }
     }
 
     /// After a stale read, or a retryable error whose retry repeats the reads, records that the

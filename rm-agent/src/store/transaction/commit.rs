@@ -46,7 +46,7 @@ impl<DB: Dialect> AtConnection<DB> {
                 return Err(self.refuse_broken(CANCELLED).await);
             }
             // As with sqlx, whose COMMIT such a transaction answers with a rollback.
-            State::Broken(_) if self.is_aborted && sqlx_form::is_on() => {
+            State::Broken(_) if sqlx_form::is_on() && self.confirm_abort().await => {
                 return self.pooled.roll_back().await;
             }
             State::Broken(reason) => return Err(self.refuse_broken(&reason).await),
@@ -64,6 +64,15 @@ impl<DB: Dialect> AtConnection<DB> {
             self.pool.written().notify_one();
         }
         result
+    }
+
+    /// The error that has broken an ordinary transaction may have come from another connection.
+    async fn confirm_abort(&mut self) -> bool {
+        if !self.is_aborted {
+            return false;
+        }
+        let probe = DB::send(self.pooled.get(), "SELECT 1".to_owned()).await;
+        probe.is_err_and(|error| DB::aborts(&error) && !DB::is_lost(&error))
     }
 
     async fn refuse_broken(&mut self, reason: &str) -> sqlx::Error {

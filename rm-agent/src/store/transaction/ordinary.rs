@@ -7,6 +7,9 @@
 //! | has a plan, as it would in a branch | its rows, if an undo record has one of them |
 //! | has no plan, or writes more rows than are worth listing | the undecided writers of its tables |
 //! | commits its writes by itself | all undecided writers, before it runs |
+//!
+//! The methods that call each other return boxed futures. Otherwise their stack frames would add up to
+//! more than a thread has in a debug build.
 
 pub(in crate::store) mod text;
 
@@ -80,69 +83,75 @@ impl<DB: Dialect> AtConnection<DB> {
     }
 
     /// Runs a statement on a connection that has no open transaction.
-    pub(super) async fn start_ordinary_alone(
+    pub(super) fn start_ordinary_alone(
         &mut self,
         statement: Statement<DB>,
-    ) -> Result<Steps<'_, DB>, sqlx::Error> {
-        let verb = match Text::of(&statement) {
-            Text::Pieces {
-                pieces,
-                is_atomic: false,
-            } => return self.start_pieces(pieces).await,
-            Text::Pieces { .. } => Verb::Rows,
-            Text::Whole(Verb::Rows) if self.is_plain_read(&statement).await => {
-                return Ok(self.pooled.fetch_many(statement));
-            }
-            Text::Whole(verb) => verb,
-        };
-        let is_manual = DB::has_manual_transactions(&mut self.pooled);
-        match verb {
-            Verb::Begin(modes) if !is_manual => {
-                (self.autocommits, self.modes) = (false, modes);
-                return Ok(no_rows::<DB>());
-            }
-            Verb::Rows if !is_manual => match self.run_with_retries(&statement).await {
-                Err(error) if DB::needs_autocommit(&error) => {
-                    self.reset().await?;
-                    DB::wait_in_advance(self, &statement).await?;
+    ) -> BoxFuture<'_, Result<Steps<'_, DB>, sqlx::Error>> {
+        Box::pin(async move {
+            let verb = match Text::of(&statement) {
+                Text::Pieces {
+                    pieces,
+                    is_atomic: false,
+                } => return self.run_each(pieces).await.map(replay::<DB>),
+                Text::Pieces { .. } => Verb::Rows,
+                Text::Whole(Verb::Rows) if self.is_plain_read(&statement).await => {
+                    return Ok(self.pooled.fetch_many(statement));
                 }
-                steps => return steps.map(replay::<DB>),
-            },
-            Verb::Rows | Verb::Script => DB::wait_in_advance(self, &statement).await?,
-            _ if DB::needs_transaction(&self.pool, &statement) => {
-                return self.run_with_retries(&statement).await.map(replay::<DB>);
+                Text::Whole(verb) => verb,
+            };
+            let is_manual = DB::has_manual_transactions(&mut self.pooled);
+            match verb {
+                Verb::Begin(modes) if !is_manual => {
+                    (self.autocommits, self.modes) = (false, modes);
+                    return Ok(no_rows::<DB>());
+                }
+                Verb::Rows if !is_manual => match self.run_with_retries(&statement).await {
+                    Err(error) if DB::needs_autocommit(&error) => {
+                        self.reset().await?;
+                        DB::wait_in_advance(self, &statement).await?;
+                    }
+                    steps => return steps.map(replay::<DB>),
+                },
+                Verb::Rows | Verb::Script => DB::wait_in_advance(self, &statement).await?,
+                _ if DB::needs_transaction(&self.pool, &statement) => {
+                    return self.run_with_retries(&statement).await.map(replay::<DB>);
+                }
+                _ => {}
             }
-            _ => {}
-        }
-        if verb == Verb::Script && !is_manual {
-            self.forget_session();
-        }
-        DB::before_command(self, &statement, verb).await?;
-        Ok(self.pooled.fetch_many(statement))
+            if verb == Verb::Script && !is_manual {
+                self.forget_session();
+            }
+            DB::before_command(self, &statement, verb).await?;
+            Ok(self.pooled.fetch_many(statement))
+        })
     }
 
     /// Whether a statement writes and locks nothing, and so needs no local transaction.
-    async fn is_plain_read(&mut self, statement: &Statement<DB>) -> bool {
-        if let Some(is_read) = DB::is_read_by_text(statement) {
-            return is_read;
-        }
-        if !DB::plans_first(&self.pool) || DB::depends_on_session(statement) {
-            return false;
-        }
-        self.state = State::Busy;
-        let plan = self.plan_renewing(statement, true).await;
-        self.state = State::Idle;
-        plan.is_ok_and(|plan| DB::only_reads(&plan)) && !self.pooled.is_closed()
+    fn is_plain_read<'c>(&'c mut self, statement: &'c Statement<DB>) -> BoxFuture<'c, bool> {
+        Box::pin(async move {
+            if let Some(is_read) = DB::is_read_by_text(statement) {
+                return is_read;
+            }
+            if !DB::plans_first(&self.pool) || DB::depends_on_session(statement) {
+                return false;
+            }
+            self.state = State::Busy;
+            let plan = self.plan_renewing(statement, true).await;
+            self.state = State::Idle;
+            plan.is_ok_and(|plan| DB::only_reads(&plan)) && !self.pooled.is_closed()
+        })
     }
 
-    /// Runs a statement of an ordinary transaction. Boxed, so that it enlarges no branch's future.
+    /// Runs a statement of an ordinary transaction.
     pub(super) fn start_ordinary(
         &mut self,
         statement: Statement<DB>,
     ) -> BoxFuture<'_, Result<Steps<'_, DB>, sqlx::Error>> {
         Box::pin(async move {
             let verb = match Text::of(&statement) {
-                Text::Pieces { pieces, .. } => return self.start_pieces(pieces).await,
+                Text::Pieces { pieces, .. } => {
+                    return self.run_each(pieces).await.map(replay::<DB>);
+                }
                 Text::Whole(verb) => verb,
             };
             if let Some(command) = DB::read_savepoint(statement.sql.as_str()) {
@@ -170,13 +179,6 @@ impl<DB: Dialect> AtConnection<DB> {
         })
     }
 
-    async fn start_pieces(
-        &mut self,
-        pieces: Vec<Statement<DB>>,
-    ) -> Result<Steps<'_, DB>, sqlx::Error> {
-        self.run_each(pieces).await.map(replay::<DB>)
-    }
-
     /// Follows COMMIT or ROLLBACK in a statement's text. Later statements commit by themselves.
     async fn end_by_statement(&mut self, verb: Verb) -> Result<(), sqlx::Error> {
         let ended = match verb {
@@ -190,22 +192,27 @@ impl<DB: Dialect> AtConnection<DB> {
         ended.and(rolled_back)
     }
 
-    async fn start_rows(&mut self, statement: Statement<DB>) -> Result<Steps<'_, DB>, sqlx::Error> {
-        // What the session allows the agent to plan is known only after BEGIN.
-        if !DB::plans_first(&self.pool) || DB::COMMITS_IMPLICITLY {
-            self.begin_if_idle().await?;
-        }
-        if !self.own_branch().plans_nothing {
-            match self.try_planned(statement.clone()).await {
-                Ok(Some(steps)) => return Ok(replay::<DB>(steps)),
-                Ok(None) => return Ok(self.run_unchanged(statement)),
-                Err(error) if self.can_run_unplanned(&error) => {
-                    tracing::debug!(%error, "could not tell an ordinary statement's rows");
-                }
-                Err(error) => return Err(error),
+    fn start_rows(
+        &mut self,
+        statement: Statement<DB>,
+    ) -> BoxFuture<'_, Result<Steps<'_, DB>, sqlx::Error>> {
+        Box::pin(async move {
+            // What the session allows the agent to plan is known only after BEGIN.
+            if !DB::plans_first(&self.pool) || DB::COMMITS_IMPLICITLY {
+                self.begin_if_idle().await?;
             }
-        }
-        self.start_unplanned(statement).await
+            if !self.own_branch().plans_nothing {
+                match self.try_planned(statement.clone()).await {
+                    Ok(Some(steps)) => return Ok(replay::<DB>(steps)),
+                    Ok(None) => return Ok(self.run_unchanged(statement)),
+                    Err(error) if self.can_run_unplanned(&error) => {
+                        tracing::debug!(%error, "could not tell an ordinary statement's rows");
+                    }
+                    Err(error) => return Err(error),
+                }
+            }
+            self.start_unplanned(statement).await
+        })
     }
 
     /// Runs a statement as a branch would. Returns `None` for a read, which has yet to run.
@@ -245,31 +252,32 @@ impl<DB: Dialect> AtConnection<DB> {
         }
     }
 
-    async fn start_command(
+    fn start_command(
         &mut self,
         statement: Statement<DB>,
         verb: Verb,
-    ) -> Result<Steps<'_, DB>, sqlx::Error> {
-        self.begin_if_idle().await?;
-        self.usable()?;
-        let prepared = DB::before_command(self, &statement, verb).await;
-        prepared.map_err(|error| self.fail_with(error))?;
-        // Other transactions must not find uncommitted definitions in the pool's cache.
-        self.own_branch().plans_nothing |= matches!(verb, Verb::Definition | Verb::Script);
-        let may_commit = verb == Verb::Script
-            || begins_with(statement.sql.as_str(), &["COMMIT", "END", "PREPARE"]);
-        if may_commit || DB::COMMITS_IMPLICITLY {
-            // Otherwise the rows that only the database has recorded would not count.
-            if !DB::COMMITS_IMPLICITLY {
-                self.own_branch().changes.mark_incomplete();
+    ) -> BoxFuture<'_, Result<Steps<'_, DB>, sqlx::Error>> {
+        Box::pin(async move {
+            self.begin_if_idle().await?;
+            self.usable()?;
+            let prepared = DB::before_command(self, &statement, verb).await;
+            prepared.map_err(|error| self.fail_with(error))?;
+            // Other transactions must not find uncommitted definitions in the pool's cache.
+            self.own_branch().plans_nothing |= matches!(verb, Verb::Definition | Verb::Script);
+            let may_commit = begins_with(statement.sql.as_str(), &["COMMIT", "END", "PREPARE"]);
+            if may_commit || DB::COMMITS_IMPLICITLY {
+                // Otherwise the rows that only the database has recorded would not count.
+                if !DB::COMMITS_IMPLICITLY {
+                    self.own_branch().changes.mark_incomplete();
+                }
+                self.wait_before_ending().await?;
             }
-            self.wait_before_ending().await?;
-        }
-        if verb != Verb::Script {
-            return Ok(self.run_unchanged(statement));
-        }
-        self.state = State::Open;
-        self.start_unplanned(statement).await
+            if verb != Verb::Script {
+                return Ok(self.run_unchanged(statement));
+            }
+            self.state = State::Open;
+            self.start_unplanned(statement).await
+        })
     }
 
     /// Precedes a statement that may commit the earlier writes.

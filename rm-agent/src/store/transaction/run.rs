@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use futures_util::{StreamExt as _, TryStreamExt as _, stream::BoxStream};
+use futures_util::{StreamExt as _, TryStreamExt as _, future::BoxFuture, stream::BoxStream};
 use sqlx::Either;
 
 use super::{AtConnection, State, ordinary::replay, statement::Statement};
@@ -105,7 +105,7 @@ impl<DB: Dialect> AtConnection<DB> {
         }
         self.state = State::Open;
         self.retryable = false;
-        error
+        DB::explain(error)
     }
 
     /// Runs a statement outside a branch, without analyzing it.
@@ -173,16 +173,18 @@ impl<DB: Dialect> AtConnection<DB> {
         self.run_each(pieces).await
     }
 
-    pub(super) async fn run_each(
+    pub(super) fn run_each(
         &mut self,
         pieces: Vec<Statement<DB>>,
-    ) -> Result<Vec<Step<DB>>, sqlx::Error> {
-        let mut steps = Vec::new();
-        for piece in pieces {
-            let started: BoxStream<'_, _> = Box::pin(self.start(piece)).await?;
-            steps.extend(started.try_collect::<Vec<Step<DB>>>().await?);
-        }
-        Ok(steps)
+    ) -> BoxFuture<'_, Result<Vec<Step<DB>>, sqlx::Error>> {
+        Box::pin(async move {
+            let mut steps = Vec::new();
+            for piece in pieces {
+                let started: BoxStream<'_, _> = Box::pin(self.start(piece)).await?;
+                steps.extend(started.try_collect::<Vec<Step<DB>>>().await?);
+            }
+            Ok(steps)
+        })
     }
 
     /// Plans a statement of a branch. If the statement is refused, restores the transaction's

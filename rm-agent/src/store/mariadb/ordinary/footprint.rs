@@ -65,6 +65,8 @@ pub(in crate::store::mariadb) struct Footprint {
     tables: HashMap<String, BTreeSet<Pattern>>,
     /// The statement runs code that the agent cannot read.
     pub(in crate::store::mariadb) is_unbounded: bool,
+    /// It may call a function whose body is hidden. The proxy does not let reads wait for that.
+    pub(in crate::store::mariadb) has_hidden_code: bool,
 }
 
 impl Footprint {

@@ -7,7 +7,6 @@ use sqlx::Executor as _;
 
 use super::{footprint::Outline, rows::Rows, statement::Ordinary};
 use crate::{
-    at::access::Locking,
     error::Error,
     registrar::RowLocks,
     store::{
@@ -25,9 +24,6 @@ use crate::{
         },
     },
 };
-
-/// A text of this length lists too few rows to exceed a limit.
-const SHORT_TEXT_BYTES: usize = 16 << 10;
 
 /// The savepoint to which a write returns if the agent could not find its rows.
 const SAVEPOINT: &str = "accede_statement";
@@ -48,7 +44,9 @@ impl AtPool {
             let (planner, sql) = (Arc::clone(self.planner()), sql.to_owned());
             Box::pin(async move { Ok(planner.outline(&sql, is_readable, connection).await?) })
         });
-        outline.await
+        let mut outline = outline.await?;
+        outline.rest.is_unbounded |= outline.rest.has_hidden_code;
+        Ok(outline)
     }
 
     /// Turns the refusal of a statement that writes and locks no rows into the plan of a read.
@@ -101,50 +99,45 @@ impl AtConnection {
         statement: Statement,
         plan: &Plan,
     ) -> Result<Vec<Step>, Failed> {
-        let savepoint = self.savepoint_for(&statement, plan).await?;
+        let savepoint = self.savepoint_for(plan).await?;
         let failed = match self.run_planned(statement, plan).await {
             Err(failed) => failed,
             done => return done,
         };
+        let error = &failed.error;
         // A plan may split a statement, as it does REPLACE, and fail after the first part.
-        let is_halfway = !failed.alone && is_statement_level_error(&failed.error);
-        if !(is_halfway
-            || holds_tracking_failure(&failed.error)
-            || is_from_old_definition(&failed.error))
-        {
+        let is_halfway = !failed.alone && is_statement_level_error(error);
+        let is_of_plan = holds_tracking_failure(error) || is_from_old_definition(error);
+        let has_timed_out = sqlx::MySql::continues_after(error);
+        if !(is_halfway || is_of_plan || has_timed_out) {
             return Err(failed);
         }
         if let Some(name) = savepoint {
-            session::send(self.pooled.get(), format!("ROLLBACK TO {name}")).await?;
-        } else if !failed.alone && matches!(plan, Plan::Write(_) | Plan::WriteReferenced(..)) {
+            let undone = session::send(self.pooled.get(), format!("ROLLBACK TO {name}")).await;
+            // With `innodb_rollback_on_timeout`, the savepoint is gone, and so is the statement's work.
+            if !has_timed_out {
+                undone?;
+            }
+        }
+        if has_timed_out {
             return Err(failed);
         }
-        sqlx::MySql::learn(&self.pool, &failed.error);
-        let (part, advice) = (failed.error.to_string(), String::new());
+        sqlx::MySql::learn(&self.pool, error);
+        let (part, advice) = (error.to_string(), String::new());
         Err(Failed {
             error: Error::Statement { part, advice }.into(),
             alone: true,
         })
     }
 
-    /// A savepoint costs a round trip, so a short INSERT of given values gets none, and the
-    /// transaction's first write uses the one of BEGIN.
-    async fn savepoint_for(
-        &mut self,
-        statement: &Statement,
-        plan: &Plan,
-    ) -> Result<Option<&'static str>, sqlx::Error> {
+    /// A savepoint costs a round trip, so a read gets none, and the first write uses the one of BEGIN.
+    async fn savepoint_for(&mut self, plan: &Plan) -> Result<Option<&'static str>, sqlx::Error> {
+        if matches!(plan, Plan::Read | Plan::Locking(_)) {
+            return Ok(None);
+        }
         let is_first = !std::mem::replace(&mut self.own_branch().own.has_work, true);
         if is_first && self.savepoints.is_empty() {
             return Ok(Some(BEGIN_SAVEPOINT));
-        }
-        let sql = statement.sql.as_str();
-        let access = self.pool.access(sql, statement.has_arguments());
-        let is_small = access.locking == Locking::NoExistingRows
-            && access.is_simple
-            && sql.len() <= SHORT_TEXT_BYTES;
-        if is_small || matches!(plan, Plan::Read | Plan::Locking(_)) {
-            return Ok(None);
         }
         session::send(self.pooled.get(), format!("SAVEPOINT {SAVEPOINT}")).await?;
         Ok(Some(SAVEPOINT))

@@ -159,6 +159,7 @@ impl Planner {
             }
             match lead {
                 Lead::Text(text) => {
+                    footprint.has_hidden_code |= text.is_empty();
                     // Dynamic SQL can name any table.
                     footprint.is_unbounded |= words(&text).any(|word| word == "execute");
                     let writes = words(&text).any(|word| WRITING.contains(&word));

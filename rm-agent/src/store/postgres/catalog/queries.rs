@@ -74,6 +74,7 @@ SELECT c.oid::int8, n.nspname::text, c.relname::text, c.relkind::text, c.relpers
             AND t.tgenabled = 'A' AND t.tgqual IS NOT NULL
             AND t.tgfoid = 'pg_catalog.suppress_redundant_updates_trigger'::regproc
             AND t.tgname IN ('accede_capture_insert', 'accede_capture_update', 'accede_capture_delete')),
+       has_table_privilege(c.oid, 'SELECT'),
        (SELECT oid::int8 FROM pg_catalog.pg_roles WHERE rolname = current_user)
 FROM pg_catalog.pg_class c JOIN pg_catalog.pg_namespace n ON n.oid = c.relnamespace
 WHERE c.oid = to_regclass($1)";

@@ -51,6 +51,8 @@ pub(in crate::store) struct WritePlan {
     pub(in crate::store::postgres) referenced: Option<Cascade>,
     /// The statement fires an allowed trigger whose writes only the capture would record.
     pub(in crate::store::postgres) hides_writes: bool,
+    /// See [`Plan::needs_more_privileges`].
+    pub(super) needs_more_privileges: bool,
 }
 
 impl Planning<'_> {
@@ -83,6 +85,9 @@ impl Planning<'_> {
         } else if !write.assigned.is_empty() {
             referenced = self.update_cascade(write, table).await?;
         }
+        // RETURNING makes an INSERT subject to the policies for SELECT.
+        let is_blind = write.kind == WriteKind::Insert && write.returning.is_none();
+        let needs_more_privileges = !info.may_read || info.row_security && is_blind;
         let reads = write.from.is_some() || has_word(sql, &["select"]);
         let Rewritten {
             sql,
@@ -108,6 +113,7 @@ impl Planning<'_> {
             misses: Misses::new(write.expected),
             deletion,
             referenced,
+            needs_more_privileges,
             hides_writes: self.hides_writes,
         })))
     }

@@ -2,8 +2,6 @@
 
 use std::time::Duration;
 
-use sqlx::postgres::PgDatabaseError;
-
 use super::{Fixture, captured, proxy, xid};
 use crate::{
     Error, global_lock, is_retryable, local,
@@ -100,19 +98,6 @@ async fn write_with_unknown_rows_gives_way_to_an_undo() {
 }
 
 #[tokio::test]
-async fn nowait_fails_with_the_error_of_the_database() {
-    const LOCK: &str = "SELECT count FROM stock WHERE product = 1 FOR UPDATE NOWAIT";
-    let f = Fixture::new(STOCK).await;
-    let mut other = f.pool.plain().begin().await.expect("begins");
-    run(&mut *other, LOCK).await.expect("locks");
-    let error = local(run(&f.pool, LOCK)).await.expect_err("locked");
-    let answer = error.as_database_error().expect("a database error");
-    assert_eq!(answer.downcast_ref::<PgDatabaseError>().code(), "55P03");
-    let own = Error::from_sqlx(&error);
-    assert!(matches!(own, Some(Error::LocalLockTimedOut { .. })));
-}
-
-#[tokio::test]
 async fn branch_follows_a_search_path_that_ordinary_work_has_left() {
     let tenant = "CREATE SCHEMA tenant; CREATE TABLE tenant.stock (product integer PRIMARY KEY, count integer);
                   INSERT INTO tenant.stock VALUES (3, 30);";
@@ -165,4 +150,33 @@ async fn write_that_misses_a_row_of_its_own_locked_table_waits_for_the_table() {
         run(&mut tx, sql).await.expect(sql);
     }
     tx.commit().await.expect("commits");
+}
+
+#[tokio::test]
+async fn write_needs_no_privilege_beyond_its_own() {
+    const LIMITED: &str = "
+    DO $$ BEGIN CREATE ROLE accede_clerk; EXCEPTION WHEN duplicate_object OR unique_violation THEN END $$;
+    CREATE TABLE audit (id integer PRIMARY KEY);
+    CREATE TABLE feedback (id integer PRIMARY KEY);
+    CREATE TABLE member (id integer PRIMARY KEY, name text, password text);
+    INSERT INTO member VALUES (1, 'Ann', 'secret');
+    GRANT INSERT ON audit TO accede_clerk;
+    GRANT ALL ON feedback TO accede_clerk;
+    ALTER TABLE feedback ENABLE ROW LEVEL SECURITY;
+    CREATE POLICY only_writes ON feedback FOR INSERT WITH CHECK (true);
+    GRANT SELECT (id, name), UPDATE (name) ON member TO accede_clerk;";
+    let f = Fixture::new(LIMITED).await;
+    let mut tx = local(f.pool.begin()).await.expect("begins");
+    for sql in [
+        "SET LOCAL ROLE accede_clerk",
+        "INSERT INTO audit VALUES (1)",
+        "INSERT INTO feedback VALUES (2)",
+        "SELECT name FROM member WHERE id = 1 FOR UPDATE",
+        "UPDATE member SET name = 'Anna' WHERE id = 1",
+    ] {
+        run(&mut tx, sql).await.expect(sql);
+    }
+    tx.commit().await.expect("commits");
+    let written = f.numbers("TABLE audit UNION ALL TABLE feedback ORDER BY 1");
+    assert_eq!(written.await, [1, 2]);
 }
