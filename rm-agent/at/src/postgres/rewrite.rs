@@ -323,10 +323,15 @@ fn push_returning(text: &mut String, sql: &str, statement: &WriteStatement) {
 /// the user's own list, in the order of the tables.
 pub fn rewrite_locking(sql: &str, read: &LockingRead, tables: &[&Table]) -> String {
     let mut text = sql[..read.select_list_end].to_owned();
+    // PostgreSQL allows an empty list, as in `SELECT FROM t FOR UPDATE`.
+    let mut words = text.split_ascii_whitespace().rev();
+    let mut is_next = |word: &str| words.next().is_some_and(|it| it.eq_ignore_ascii_case(word));
+    let is_empty = is_next("select") && !is_next("as");
     text.push('\n');
     for (index, (locked, table)) in read.tables.iter().zip(tables).enumerate() {
         let image = image(table, &locked.reference);
-        let _ = write!(text, ", {image} AS accede_lock{index}");
+        let comma = if is_empty && index == 0 { "" } else { ", " };
+        let _ = write!(text, "{comma}{image} AS accede_lock{index}");
     }
     text.push('\n');
     text.push_str(&sql[read.select_list_end..read.end]);
