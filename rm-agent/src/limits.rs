@@ -287,14 +287,18 @@ pub const PHASE_TWO_STATEMENT_TIMEOUT: Duration = Duration::from_secs(30);
 /// connection. The database ends the statement sooner, so this is for a connection that has gone silent.
 pub(crate) const DATABASE_SILENCE: Duration = Duration::from_secs(35);
 
-/// From how long on a commit on PostgreSQL may have had its wait for the synchronous standby canceled.
-/// An operator or a watchdog takes longer to react.
+/// From how long on a commit may have had its wait for the synchronous standby canceled. An operator
+/// or a watchdog takes longer to react.
 pub(crate) const SLOW_COMMIT: Duration = Duration::from_secs(1);
+
+/// The same for a branch on MariaDB, where a driver's query timeout of one second also ends the wait,
+/// even that of another client in the same group commit.
+pub(crate) const SLOW_MARIADB_COMMIT: Duration = Duration::from_millis(50);
 
 /// How many further commits may try to confirm such a commit, if they are slow too.
 pub(crate) const STANDBY_CONFIRMATIONS: u32 = 3;
 
-/// How long the agent relies on having seen that PostgreSQL has no synchronous standby.
+/// How long the agent relies on having seen that a server has no synchronous standby.
 pub(crate) const NO_STANDBY_KEPT: Duration = Duration::from_secs(1);
 
 /// How long an XA branch is kept open to wait for an order before it is prepared. Most transactions

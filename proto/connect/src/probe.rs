@@ -285,7 +285,7 @@ impl Connection {
                 .map(|row| row.try_get_unchecked(1));
             value.and_then(Result::ok).unwrap_or_default()
         };
-        Ok(semi_sync::why_asynchronous(get).is_none())
+        Ok(semi_sync::why_asynchronous(get).is_none() && !semi_sync::shows_commits_early(get))
     }
 
     /// Says goodbye if it can, because servers log a connection that just ends.

@@ -39,3 +39,34 @@ pub fn why_asynchronous<'a>(get: impl Fn(&str) -> &'a str) -> Option<String> {
         },
     )
 }
+
+/// Whether other sessions see a commit before the replica has it, which is MariaDB's default.
+pub(crate) fn shows_commits_early<'a>(get: impl Fn(&str) -> &'a str) -> bool {
+    ["master", "source"].into_iter().any(|role| {
+        get(&format!("rpl_semi_sync_{role}_enabled")) == "ON"
+            && get(&format!("rpl_semi_sync_{role}_wait_point")) != "AFTER_SYNC"
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn wait_point_counts_only_while_semi_synchronous_replication_is_on() {
+        for (role, enabled, wait_point, is_early) in [
+            ("master", "ON", "AFTER_COMMIT", true),
+            ("source", "ON", "AFTER_COMMIT", true),
+            ("master", "ON", "AFTER_SYNC", false),
+            // As on a Galera node.
+            ("master", "OFF", "AFTER_COMMIT", false),
+        ] {
+            let get = |name: &str| match name.strip_prefix(&format!("rpl_semi_sync_{role}_")) {
+                Some("enabled") => enabled,
+                Some("wait_point") => wait_point,
+                _ => "",
+            };
+            assert_eq!(shows_commits_early(get), is_early, "{role} {wait_point}");
+        }
+    }
+}

@@ -19,6 +19,7 @@ pub(crate) mod postgres;
 mod reads;
 mod skip_locked;
 pub(crate) mod sqlite;
+mod standby;
 pub(crate) mod tables;
 #[cfg(test)]
 pub(crate) mod tests;

@@ -121,10 +121,12 @@ impl AtConnection {
             None => (session::commit(&insert), session::BEFORE_COMMIT),
         };
         outcome.sent = true;
+        let began = clock::now();
         let commit = send_commit(self.pooled.get(), message, before, branch.backend);
         let watch = Watch::new(&self.pool, Some(joined.xid), branch.backend);
-        let committed = watch.over(commit).await;
-        committed.map_err(|failed| not_committed(joined.xid, failed))
+        let failed = |failure| not_committed(joined.xid, failure);
+        watch.over(commit).await.map_err(failed)?;
+        self.pool.confirm_if_slow(began).await.map_err(failed)
     }
 
     /// Prepares, as an XA transaction, a branch on tables that AT branches also write. The branch

@@ -34,6 +34,7 @@ mod server;
 mod session;
 mod shared_read;
 mod skip_locked;
+mod standby;
 mod start_check;
 mod triggers;
 mod undone;

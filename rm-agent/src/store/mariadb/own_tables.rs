@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use accede_proto::Xid;
 use futures_util::future::BoxFuture;
-use sqlx::{MySql, MySqlPool, mysql::MySqlRow};
+use sqlx::{MySql, MySqlConnection, MySqlPool, mysql::MySqlRow};
 
 use super::{
     AtPool,
@@ -20,10 +20,12 @@ use crate::{
     clock,
     error::Error,
     store::{
+        dialect::Driver as _,
         phase_two::{
             connect,
             finish::{BranchKey, PhaseTwoError},
         },
+        standby::{confirm, confirm_if_slow},
         tables::{
             messages::RowKey,
             own_tables::{
@@ -248,9 +250,31 @@ impl OwnTables for MySql {
     ) -> BoxFuture<'c, Result<(), NotCommitted>> {
         let message = session::commit(&insert);
         Box::pin(async move {
+            let began = clock::now();
             let commit = send_commit(pooled.get(), message, BEFORE_COMMIT, begun.backend);
-            commit.await.map_err(|failed| not_committed(xid, failed))
+            commit.await.map_err(|failed| not_committed(xid, failed))?;
+            let confirmed = confirm_if_slow::<Self>(pooled.get(), began).await;
+            confirmed.map_err(|error| not_committed(xid, (error, false)))
         })
+    }
+
+    fn send_commit(
+        connection: &mut MySqlConnection,
+        text: String,
+    ) -> BoxFuture<'_, Result<(), sqlx::Error>> {
+        Box::pin(async move {
+            let began = clock::now();
+            Self::send(connection, text).await?;
+            confirm_if_slow::<Self>(connection, began).await
+        })
+    }
+
+    fn confirm_repeat(connection: &mut MySqlConnection) -> BoxFuture<'_, Result<(), sqlx::Error>> {
+        Box::pin(async move { confirm::<Self>(connection).await.map(drop) })
+    }
+
+    fn await_standby(pool: &AtPool) -> BoxFuture<'_, Result<(), sqlx::Error>> {
+        Box::pin(pool.await_standby())
     }
 
     /// Commits by switching autocommit on, which is also how the connection must be left.

@@ -136,14 +136,14 @@ impl PhaseTwo for MySql {
         was_done: bool,
         policy: UndoPolicy,
     ) -> BoxFuture<'_, Result<(), PhaseTwoError>> {
-        Box::pin(roll_back(pool, branch, was_done, policy))
+        pool.durably(roll_back(pool, branch, was_done, policy))
     }
 
     fn roll_back_batch<'a>(
         pool: &'a AtPool,
         branches: &'a [BranchKey],
     ) -> BoxFuture<'a, Result<Vec<BranchKey>, PhaseTwoError>> {
-        Box::pin(batch::roll_back_batch(pool, branches))
+        pool.durably(batch::roll_back_batch(pool, branches))
     }
 
     fn prepares(pool: &AtPool) -> Option<&dyn XaPhaseTwo> {

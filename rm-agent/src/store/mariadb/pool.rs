@@ -17,7 +17,7 @@ use super::{
 use crate::{
     at::mysql::analysis,
     context::Kind,
-    store::{dialect::Steps, reads::Basis, xa::pool::XaState},
+    store::{dialect::Steps, reads::Basis, standby::Standby, xa::pool::XaState},
 };
 
 /// The MariaDB-specific part of a pool.
@@ -30,6 +30,7 @@ pub(in crate::store) struct MariaDbPoolState {
     undos: Undos,
     open_records: OpenRecords,
     moves: Moves,
+    standby: Standby,
     definitions: Definitions,
     pub(super) has_checked_privileges: AtomicBool,
 }
@@ -53,11 +54,16 @@ impl MariaDbPoolState {
             has_checked_privileges: AtomicBool::new(false),
             open_records: OpenRecords::default(),
             moves: Moves::default(),
+            standby: Standby::default(),
         }
     }
 }
 
 impl AtPool {
+    pub(super) fn standby(&self) -> &Standby {
+        &self.own().standby
+    }
+
     /// The database that all sessions of the pool use.
     pub(super) fn database(&self) -> &str {
         &self.own().database

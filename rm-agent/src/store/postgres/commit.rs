@@ -17,10 +17,11 @@ use sqlx::{
     postgres::{PgDatabaseError, PgSeverity},
 };
 
-use super::{codes, standby};
+use super::codes;
 use crate::{
     clock,
     error::{Error, sql_state},
+    store::standby,
     store::transaction::outcome::NotCommitted,
 };
 
@@ -96,7 +97,7 @@ pub(super) async fn send(
 ) -> Result<(), NotCommitted> {
     let began = clock::now();
     send_and_inquire(connection, xid, text).await?;
-    let confirmed = standby::confirm_if_slow(connection, began).await;
+    let confirmed = standby::confirm_if_slow::<sqlx::Postgres>(connection, began).await;
     confirmed.map_err(|error| NotCommitted {
         error: unknown(xid, &error),
         certain: false,

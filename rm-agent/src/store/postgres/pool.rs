@@ -1,14 +1,10 @@
 //! The PostgreSQL-specific state of a connection pool.
 
-use std::{
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering},
-    },
-    time::Instant,
+use std::sync::{
+    Arc,
+    atomic::{AtomicBool, Ordering},
 };
 
-use parking_lot::Mutex;
 use sqlx::{Connection as _, Either, PgPool, Postgres};
 
 use super::{
@@ -23,6 +19,7 @@ use crate::{
     at::postgres::analysis,
     context::Kind,
     error::Error,
+    store::standby::Standby,
     store::{
         dialect::{Dialect as _, Steps},
         planning::renewal::Renewal,
@@ -50,7 +47,7 @@ pub(in crate::store) struct PgPoolState {
     current_capture: OptionalFunction,
     /// Ordinary work has changed a session's search path or role, which may outlast its transaction.
     has_session_names: AtomicBool,
-    has_no_standby_until: Mutex<Option<Instant>>,
+    standby: Standby,
 }
 
 const OLD_CAPTURE: &str = "the capture is that of an earlier version, which overlooks some writes \
@@ -76,7 +73,7 @@ impl PgPoolState {
             undecided_search: OptionalFunction::new(undecided::SEARCH, NO_SEARCH),
             has_session_names: AtomicBool::new(false),
             current_capture: OptionalFunction::new("accede_capture.start", OLD_CAPTURE),
-            has_no_standby_until: Mutex::default(),
+            standby: Standby::default(),
         }
     }
 }
@@ -123,8 +120,8 @@ impl AtPool {
         &self.own().current_capture
     }
 
-    pub(super) fn has_no_standby_until(&self) -> &Mutex<Option<Instant>> {
-        &self.own().has_no_standby_until
+    pub(super) fn standby(&self) -> &Standby {
+        &self.own().standby
     }
 
     pub(super) fn sessions_stay(&self) -> bool {

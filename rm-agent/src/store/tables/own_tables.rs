@@ -303,6 +303,12 @@ pub(in crate::store) trait OwnTables: Dialect {
         Box::pin(async { Self::send(connection, text).await.map(drop) })
     }
 
+    /// Follows the commit of a fence that was already closed, on a server where such a commit writes
+    /// nothing and so does not wait for the standby.
+    fn confirm_repeat(_: &mut Self::Connection) -> BoxFuture<'_, Result<(), sqlx::Error>> {
+        Box::pin(std::future::ready(Ok(())))
+    }
+
     /// Waits until a failover can no longer lose what is visible now. It must come between finding
     /// another transaction's row and acting on it outside the database.
     fn await_standby(_: &AtPool<Self>) -> BoxFuture<'_, Result<(), sqlx::Error>> {

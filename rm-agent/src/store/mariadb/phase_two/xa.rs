@@ -60,7 +60,7 @@ impl XaPhaseTwo for AtPool {
         branch: BranchKey,
         payload: &'a [u8],
     ) -> BoxFuture<'a, Result<(), PhaseTwoError>> {
-        Box::pin(commit_prepared(self, branch, payload))
+        self.durably(commit_prepared(self, branch, payload))
     }
 
     fn roll_back_prepared<'a>(
@@ -69,7 +69,7 @@ impl XaPhaseTwo for AtPool {
         payload: &'a [u8],
         policy: UndoPolicy,
     ) -> BoxFuture<'a, Result<(), PhaseTwoError>> {
-        Box::pin(roll_back_prepared(self, branch, payload, policy))
+        self.durably(roll_back_prepared(self, branch, payload, policy))
     }
 
     fn prepare_open<'a>(
@@ -77,7 +77,7 @@ impl XaPhaseTwo for AtPool {
         branch: BranchKey,
         payload: &'a [u8],
     ) -> BoxFuture<'a, Result<Ended, PhaseTwoError>> {
-        Box::pin(prepare_open(self, branch, payload))
+        self.durably(prepare_open(self, branch, payload))
     }
 
     fn commit_open<'a>(
@@ -85,7 +85,7 @@ impl XaPhaseTwo for AtPool {
         branch: BranchKey,
         payload: &'a [u8],
     ) -> BoxFuture<'a, Result<Ended, PhaseTwoError>> {
-        Box::pin(commit_open(self, branch, payload))
+        self.durably(commit_open(self, branch, payload))
     }
 
     fn prepared(

@@ -30,6 +30,7 @@ mod shapes;
 mod sizes;
 mod skip_locked;
 mod snapshots;
+mod standby;
 mod strict;
 mod time_zones;
 mod undone;

@@ -240,7 +240,8 @@ async fn batch_rollback_shares_round_trips_and_restores_lock_timeout() {
         trips = counter.take().min(trips);
     }
     // The driver pings a connection when it is returned, and also if it has been idle for a while.
-    assert!((7 + 1..=7 + 2).contains(&trips), "{trips}");
+    // Once a second, a query between such pings asks whether there is a replica to wait for.
+    assert!((7 + 1..=7 + 2 + 3).contains(&trips), "{trips}");
     let lock_wait = sqlx::query_scalar("SELECT CAST(@@innodb_lock_wait_timeout AS UNSIGNED)");
     let seconds: u64 = lock_wait
         .fetch_one(pool.phase_two())

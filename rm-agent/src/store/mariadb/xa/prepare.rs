@@ -8,6 +8,7 @@ use sqlx::MySql;
 use super::{XaName, detach::PREPARE_DETACHED, open::Local};
 use crate::{
     at::mysql::quote_qualified,
+    clock,
     error::Error,
     limits,
     registrar::RowLocks,
@@ -134,6 +135,7 @@ impl FinalMessage<'_> {
             MySql::text(pool.resource()),
             self.created,
         );
+        let began = clock::now();
         let sent = send_commit(pooled.get(), message, before, self.backend);
         let watch = Watch::new(pool, Some(self.key.xid), self.backend);
         watch.over(sent).await?;
@@ -146,6 +148,6 @@ impl FinalMessage<'_> {
                 pooled.clean();
             }
         }
-        Ok(())
+        pool.confirm_if_slow(began).await
     }
 }

@@ -21,6 +21,7 @@ use crate::{
             BranchKey, Ended, PhaseTwoError, PreparedTransaction, PreparedTransactions, UndoPolicy,
             XaPhaseTwo,
         },
+        standby::{confirm, confirm_if_slow},
         tables::own_tables::OwnTables as _,
         xa::{
             BARRED,
@@ -198,7 +199,7 @@ impl BranchLookup {
     /// well.
     async fn await_standby(&mut self) -> Result<(), PhaseTwoError> {
         self.pooled.mark_dirty();
-        standby::confirm(self.pooled.get()).await?;
+        confirm::<Postgres>(self.pooled.get()).await?;
         self.pooled.clean();
         Ok(())
     }
@@ -389,7 +390,7 @@ async fn fence_off(
             };
         }
     };
-    standby::confirm_if_slow(pooled.get(), began).await?;
+    confirm_if_slow::<Postgres>(pooled.get(), began).await?;
     pooled.clean();
     match rows.first() {
         Some(row) => Ok(Some(row.try_get(0)?)),

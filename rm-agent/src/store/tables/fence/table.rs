@@ -271,6 +271,10 @@ async fn commit_after<DB: OwnTables>(
         [DB::STILL_OPEN, &last, commit].concat(),
     );
     closed.await.map_err(|error| DB::failure(&error))?;
+    if last.is_empty() {
+        let confirmed = DB::confirm_repeat(transaction.pooled.get()).await;
+        confirmed.map_err(|error| DB::failure(&error))?;
+    }
     transaction.pooled.clean();
     Ok(())
 }
