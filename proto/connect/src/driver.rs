@@ -238,7 +238,9 @@ impl<O: ConnectOptions> Login<O> {
         Some(async move {
             let mut applied = None;
             loop {
-                if let Ok(secrets) = url.secrets()
+                // A file on a network volume could block the application's thread.
+                let files = Arc::clone(&url);
+                if let Ok(Ok(secrets)) = tokio::task::spawn_blocking(move || files.secrets()).await
                     && applied.as_ref() != Some(&secrets)
                 {
                     for pool in &pools {
