@@ -32,6 +32,8 @@ pub struct Config {
 pub struct HeldConfig {
     /// The database commits last, without preparing.
     pub commits_last: bool,
+    /// In a proxy for a whole server, the database of this name commits last.
+    pub last_database: Option<String>,
     /// The maximum number of held sessions. Further global transactions wait for one.
     pub max_sessions: usize,
     /// How long a session is held at most, even if its global transaction's timeout is longer.
@@ -54,6 +56,7 @@ impl Default for HeldConfig {
     fn default() -> Self {
         Self {
             commits_last: false,
+            last_database: None,
             max_sessions: 50,
             max_hold: Duration::from_secs(60),
             lock_wait: Duration::from_secs(10),

@@ -151,8 +151,12 @@ impl ServerProxy {
             ..self.config.clone()
         };
         let pool = detached_pool(&config.url)?;
+        let held = self.held.clone().map(|held| HeldConfig {
+            commits_last: held.commits_last || held.last_database.as_deref() == Some(database),
+            ..held
+        });
         // There are no other replicas, so the listener for them is dropped.
-        let (mut shared, _) = Shared::new(&config, self.held.as_ref(), pool).await?;
+        let (mut shared, _) = Shared::new(&config, held.as_ref(), pool).await?;
         shared.clients.cancels = Arc::clone(&self.lobby.clients.cancels);
         *shared.is_attached.get_mut() = false;
         let shared = Arc::new(shared);

@@ -147,6 +147,9 @@ fn check_flags(given: &Dev, urls: &[DatabaseUrl]) -> Result<(), Failure> {
     if given.reads.is_some() && given.mode != ProxyMode::Held {
         return Err(Failure::usage("--reads needs --mode held"));
     }
+    if given.commit_last.is_some() && given.mode != ProxyMode::Held {
+        return Err(Failure::usage("--commit-last needs --mode held"));
+    }
     if has_mysql && given.mode != ProxyMode::At {
         return Err(Failure::usage(
             "on MySQL and MariaDB, the proxy has only --mode at; remove --mode, or use PostgreSQL",

@@ -61,7 +61,7 @@ pub(crate) async fn run(
             (
                 "create",
                 None,
-                "The tables exist; run `accede schema check` to verify them.",
+                "Accede's tables are now up to date; run `accede schema check` to verify them.",
             )
         }
         Schema::Check { url, proxy } if proxy.proxy => {

@@ -42,6 +42,9 @@ pub(crate) struct Dev {
     /// With --mode held, what a read does about rows that are undecided. [default: wait with ACCEDE_SAFETY=1, else nowait]
     #[arg(long, value_enum, value_name = "RULE")]
     pub(crate) reads: Option<HeldReads>,
+    /// With --mode held, commit the database of this name last, without preparing. Without a name, each one.
+    #[arg(long, value_name = "NAME", num_args = 0..=1, default_missing_value = "")]
+    pub(crate) commit_last: Option<String>,
     /// Where services connect. Each further server gets the next port. Port 0 picks free ones.
     #[arg(long, value_name = "ADDRESS", default_value = "127.0.0.1:6543",
           value_parser = listen_address, requires = "database")]

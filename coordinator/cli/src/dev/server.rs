@@ -88,7 +88,9 @@ impl Server {
         }
         let held = (common.given.mode == ProxyMode::Held).then(|| {
             let mut held = HeldConfig::default();
-            held.commits_last = !prepares;
+            let named = &common.given.commit_last;
+            held.commits_last = !prepares || named.as_deref() == Some("");
+            held.last_database.clone_from(named);
             held.reads_wait = proxy::reads_wait(common.given.reads);
             held
         });

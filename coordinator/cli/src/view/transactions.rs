@@ -255,6 +255,17 @@ mod tests {
     }
 
     #[test]
+    fn held_session_is_called_xa_only_in_json() {
+        let mut detail = detail();
+        (detail.branches[0].mode, detail.branches[0].held) = (Mode::Xa.into(), true);
+        let view = DetailView::from(detail);
+        let text = view.to_text(PLAIN);
+        assert!(text.contains("held") && !text.contains("XA"), "{text}");
+        let json = serde_json::to_value(&view).expect("serializable");
+        assert_eq!(json["branches"][0]["mode"], "XA");
+    }
+
+    #[test]
     fn truncated_list_suggests_raising_the_limit() {
         let empty = ListView::from(ListTransactionsResponse::default());
         assert_eq!(empty.to_text(PLAIN), "No transaction matches.");

@@ -1,6 +1,6 @@
 //! Formats the output of `accede tx show`.
 
-use accede_explain::words::branch_status;
+use accede_explain::words::{branch_mode, branch_status};
 use accede_proto::v1::{
     BranchDetail, PhaseTwoProblem, RepairRecord, TransactionDetail, WaitingRequest,
 };
@@ -51,6 +51,8 @@ struct BranchView {
     only_read: bool,
     #[serde(skip)]
     shown_status: String,
+    #[serde(skip)]
+    shown_mode: &'static str,
     problem: Option<ProblemView>,
 }
 
@@ -84,6 +86,7 @@ impl From<BranchDetail> for BranchView {
     fn from(branch: BranchDetail) -> Self {
         Self {
             mode: mode_word(branch.mode()),
+            shown_mode: branch_mode(&branch),
             shown_status: branch_status(&branch).to_owned(),
             held: branch.held,
             commits_last: branch.commits_last,
@@ -223,7 +226,7 @@ impl DetailView {
             table.add_row([
                 Cell::new(branch.branch),
                 Cell::new(&branch.resource),
-                Cell::new(branch.mode),
+                Cell::new(branch.shown_mode),
                 Cell::new(step(branch)),
                 status_cell(&branch.shown_status),
                 Cell::new(branch.row_locks),

@@ -236,3 +236,24 @@ async fn caught_failure_of_a_write_prevents_the_commit_by_default() -> Result<()
     assert_eq!(shop.value(COUNT).await?, "100");
     Ok(())
 }
+
+#[tokio::test]
+async fn named_database_commits_last_beside_one_that_prepares() -> Result<()> {
+    let (jobs, shop) = (Database::with_stock().await?, Database::with_stock().await?);
+    let databases = ["--database", &jobs.url, "--database", &shop.url];
+    let mode = ["--mode", "held", "--commit-last", &jobs.name];
+    let dev = Dev::start(&[databases, mode].concat()).await?;
+    let mut notifier = dev.client(&jobs.name).await?;
+    let xid = dev.take(&mut notifier).await?;
+    notifier.set(xid).await?;
+    notifier.ok(&["NOTIFY jobs"]).await?;
+    let mut other = dev.client(&shop.name).await?;
+    other.set(xid).await?;
+    other.ok(&["UPDATE stock SET count = 7"]).await?;
+    dev.commit(xid).await?;
+    assert_eq!(
+        [jobs.value(COUNT).await?, shop.value(COUNT).await?],
+        ["99", "7"]
+    );
+    dev.stop().await
+}
