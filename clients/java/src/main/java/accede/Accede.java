@@ -279,6 +279,19 @@ public final class Accede {
         }
     }
 
+    /**
+     * Checks that the coordinator answers and accepts this client's credentials. It tries each address for a second.
+     *
+     * @throws IOException with the reason, if it does not
+     */
+    public void ping() throws IOException {
+        try {
+            coordinator().callOnce(Rpc.GET_OUTCOME, Map.of("xid", "1"), Duration.ofSeconds(1));
+        } catch (Coordinator.UnknownXid answered) {
+            // Only a coordinator that works can know that.
+        }
+    }
+
     Answer ask(Xid xid, Duration patience) throws IOException {
         return coordinator().call(Rpc.GET_OUTCOME, Map.of("xid", xid.decimal()), patience);
     }

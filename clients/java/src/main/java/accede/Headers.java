@@ -58,7 +58,8 @@ final class Headers {
     }
 
     static Map<String, String> writeStrict(Scope scope, boolean isSafeMethod, String presentId) {
-        return scope == Scope.NONE ? Map.of(CONTEXT, NO_CONTEXT) : writeCall(scope, isSafeMethod, presentId);
+        boolean hasNoContext = scope.xid == null && !scope.isLocal();
+        return hasNoContext ? Map.of(CONTEXT, NO_CONTEXT) : writeCall(scope, isSafeMethod, presentId);
     }
 
     static void refuseLateCall(Scope scope, boolean isSafeMethod) {

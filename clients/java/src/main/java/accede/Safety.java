@@ -8,6 +8,8 @@ public final class Safety {
 
     private static final String LEVEL = System.getenv().getOrDefault(VARIABLE, "");
 
+    private static volatile boolean isRaised;
+
     private Safety() {
     }
 
@@ -18,13 +20,27 @@ public final class Safety {
      */
     public static boolean isOn() {
         requireKnownLevel();
-        return LEVEL.equals("1");
+        return isRaised || LEVEL.equals("1");
+    }
+
+    /**
+     * Raises the level of this process to the value of a framework's setting. Call it before creating any client.
+     *
+     * @throws IllegalStateException if the level is unknown
+     */
+    public static void raise(String setting, String level) {
+        requireKnown(setting, level);
+        isRaised |= level.equals("1");
     }
 
     static void requireKnownLevel() {
-        if (!LEVEL.isEmpty() && !LEVEL.equals("0") && !LEVEL.equals("1")) {
-            throw new IllegalStateException("\"" + LEVEL + "\" is not a level that this version knows; set "
-                    + VARIABLE + " to 1, or upgrade Accede");
+        requireKnown(VARIABLE, LEVEL);
+    }
+
+    private static void requireKnown(String setting, String level) {
+        if (!level.isEmpty() && !level.equals("0") && !level.equals("1")) {
+            throw new IllegalStateException("\"" + level + "\" is not a level that this version knows; set "
+                    + setting + " to 1, or upgrade Accede");
         }
     }
 }

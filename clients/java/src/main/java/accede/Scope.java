@@ -108,8 +108,9 @@ final class Scope {
         return enclosing == null ? !isSafeRequest || !isRequestRunning : enclosing.isOver();
     }
 
+    /** Whether the current thread makes ordinary writes in this scope. */
     boolean isLocal() {
-        return xid == null && this != NONE;
+        return this == NONE ? BackgroundJobs.isRunning() : xid == null;
     }
 
     /** Whether a transaction's block or request has ended completely, so that what remains is {@link LateWork}. */

@@ -193,7 +193,9 @@ public final class XidContext {
 
     /** Returns the current thread's context, for a framework that has callbacks before and after a task. */
     public static Snapshot capture() {
-        return new Snapshot(ownScope(), HeldLock.current(), Effects.current());
+        Scope scope = ownScope();
+        return new Snapshot(scope == Scope.NONE && scope.isLocal() ? Scope.LOCAL : scope,
+                HeldLock.current(), Effects.current());
     }
 
     /** Returns the scope that the thread was given, even if its transaction has committed since. */

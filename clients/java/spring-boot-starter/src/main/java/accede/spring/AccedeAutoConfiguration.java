@@ -2,9 +2,12 @@ package accede.spring;
 
 import accede.Accede;
 import accede.Actions;
+import accede.BackgroundJobs;
+import accede.Safety;
 import accede.XidDataSource;
 import accede.XidFilter;
 import jakarta.servlet.DispatcherType;
+import java.lang.System.Logger.Level;
 import org.springframework.aop.Advisor;
 import org.springframework.aop.config.AopConfigUtils;
 import org.springframework.beans.factory.ObjectProvider;
@@ -21,14 +24,13 @@ import org.springframework.context.annotation.Bean;
 import org.springframework.context.annotation.Configuration;
 import org.springframework.context.annotation.Import;
 import org.springframework.context.annotation.ImportBeanDefinitionRegistrar;
+import org.springframework.context.annotation.Lazy;
 import org.springframework.context.annotation.Role;
 import org.springframework.core.Ordered;
 import org.springframework.core.env.Environment;
 import org.springframework.core.type.AnnotationMetadata;
 import org.springframework.util.function.SingletonSupplier;
-import org.springframework.web.servlet.config.annotation.AsyncSupportConfigurer;
-import org.springframework.web.servlet.config.annotation.InterceptorRegistry;
-import org.springframework.web.servlet.config.annotation.WebMvcConfigurer;
+import org.springframework.web.servlet.handler.MappedInterceptor;
 
 /** Hooks each part of Spring that is on the class path. {@code accede.enabled=false} turns all of it off. */
 @AutoConfiguration
@@ -105,8 +107,32 @@ public final class AccedeAutoConfiguration {
     }
 
     @Bean
-    static AsyncMethods accedeAsyncMethods() {
-        return new AsyncMethods();
+    static AsyncMethods accedeAsyncMethods(Phases phases) {
+        return new AsyncMethods(phases);
+    }
+
+    @Bean
+    static ExecutorBeans accedeExecutorBeans(ConfigurableListableBeanFactory beans, Phases phases) {
+        return new ExecutorBeans(beans, phases);
+    }
+
+    @Bean
+    @Role(BeanDefinition.ROLE_INFRASTRUCTURE)
+    static Advisor accedeLocalMethods() {
+        return BackgroundWork.advisor();
+    }
+
+    @Bean
+    static CoordinatorHealth accedeCoordinatorHealth(ObjectProvider<Accede> accede, Environment environment) {
+        return new CoordinatorHealth(accede::getObject, environment);
+    }
+
+    /** Spring creates this before any ordinary bean, so it also makes the settings that hold for the whole process. */
+    @Bean
+    static EarlyBeans accedeEarlyBeans(Environment environment) {
+        Safety.raise("accede.safety", AccedeProperties.of(environment).safety());
+        BackgroundJobs.recognize(BackgroundWork::runsJobs);
+        return new EarlyBeans();
     }
 
     /** Makes {@link GlobalTransaction} work even with {@code spring.aop.auto=false}. */
@@ -154,21 +180,32 @@ public final class AccedeAutoConfiguration {
     }
 
     @Configuration(proxyBeanMethods = false)
+    @ConditionalOnWebApplication(type = ConditionalOnWebApplication.Type.REACTIVE)
+    @Lazy(false)
+    static class WebFlux {
+        WebFlux() {
+            System.getLogger(AccedeAutoConfiguration.class.getName()).log(Level.WARNING, "this service's requests"
+                    + " cannot join a global transaction, because the starter has no filter for WebFlux");
+        }
+    }
+
+    /** No {@code WebMvcConfigurer}, because Spring ignores those beside a {@code WebMvcConfigurationSupport}. */
+    @Configuration(proxyBeanMethods = false)
     @ConditionalOnClass(name = "org.springframework.web.servlet.DispatcherServlet")
-    static class Mvc implements WebMvcConfigurer {
+    static class Mvc {
         @Bean
         static HandledExceptions accedeHandledExceptions() {
             return new HandledExceptions();
         }
 
-        @Override
-        public void addInterceptors(InterceptorRegistry registry) {
-            registry.addInterceptor(new HandledExceptions()).order(Ordered.HIGHEST_PRECEDENCE);
+        @Bean
+        static MappedInterceptor accedeHandledExceptionsInterceptor() {
+            return new MappedInterceptor(null, new HandledExceptions());
         }
 
-        @Override
-        public void configureAsyncSupport(AsyncSupportConfigurer configurer) {
-            configurer.registerCallableInterceptors(new AsyncHandlers());
+        @Bean
+        static MappedInterceptor accedeAsyncHandlers() {
+            return new MappedInterceptor(null, new AsyncHandlers());
         }
     }
 
@@ -192,11 +229,16 @@ public final class AccedeAutoConfiguration {
 
     @Configuration(proxyBeanMethods = false)
     @ConditionalOnClass(name = "feign.Capability")
-    static class FeignClients {
+    static class OpenFeign {
         @Bean
         @ConditionalOnMissingBean
         StrictCapability accedeFeignCapability(Environment environment) {
             return new StrictCapability(AccedeProperties.of(environment).allowed());
+        }
+
+        @Bean
+        static FeignClients accedeFeignClients(ObjectProvider<StrictCapability> capability) {
+            return new FeignClients(SingletonSupplier.of(capability::getObject));
         }
     }
 

@@ -16,11 +16,6 @@ import org.springframework.scheduling.annotation.AsyncAnnotationAdvisor;
 final class AsyncMethods implements BeanPostProcessor {
     private static final String KEY = AsyncMethods.class.getName();
 
-    private static final MethodInterceptor CAPTURE = invocation -> {
-        ((ProxyMethodInvocation) invocation).setUserAttribute(KEY, XidContext.capture());
-        return invocation.proceed();
-    };
-
     private static final MethodInterceptor INSTALL = invocation -> {
         var outer = ((XidContext.Snapshot) ((ProxyMethodInvocation) invocation).getUserAttribute(KEY)).install();
         try {
@@ -30,15 +25,24 @@ final class AsyncMethods implements BeanPostProcessor {
         }
     };
 
+    private final MethodInterceptor capture;
+
+    AsyncMethods(Phases phases) {
+        capture = invocation -> {
+            ((ProxyMethodInvocation) invocation).setUserAttribute(KEY, phases.inCallersContext(XidContext::capture));
+            return invocation.proceed();
+        };
+    }
+
     /** Spring's own post-processor has run by now, because it has an order and this one has none. */
     @Override
     public Object postProcessAfterInitialization(Object bean, String name) {
-        if (bean instanceof Advised proxy && proxy.indexOf(CAPTURE) < 0) {
+        if (bean instanceof Advised proxy && proxy.indexOf(capture) < 0) {
             Advisor[] advisors = proxy.getAdvisors();
             for (int at = 0; at < advisors.length; at++) {
                 if (advisors[at] instanceof AsyncAnnotationAdvisor async) {
                     proxy.addAdvisor(at + 1, new DefaultPointcutAdvisor(async.getPointcut(), INSTALL));
-                    proxy.addAdvisor(at, new DefaultPointcutAdvisor(async.getPointcut(), CAPTURE));
+                    proxy.addAdvisor(at, new DefaultPointcutAdvisor(async.getPointcut(), capture));
                     break;
                 }
             }

@@ -11,9 +11,7 @@ import org.aopalliance.intercept.MethodInterceptor;
 import org.aopalliance.intercept.MethodInvocation;
 import org.springframework.aop.ProxyMethodInvocation;
 import org.springframework.aop.support.AopUtils;
-import org.springframework.aop.support.ComposablePointcut;
 import org.springframework.aop.support.DefaultPointcutAdvisor;
-import org.springframework.aop.support.annotation.AnnotationMatchingPointcut;
 import org.springframework.boot.convert.DurationStyle;
 import org.springframework.core.annotation.AnnotatedElementUtils;
 import org.springframework.core.env.Environment;
@@ -36,8 +34,7 @@ final class GlobalTransactionAdvisor implements MethodInterceptor {
     }
 
     static DefaultPointcutAdvisor create(Supplier<Accede> accede, Environment environment, Keys keys) {
-        var annotated = new ComposablePointcut(new AnnotationMatchingPointcut(GlobalTransaction.class, true))
-                .union(new AnnotationMatchingPointcut(null, GlobalTransaction.class, true));
+        var annotated = Proxies.annotatedWith(GlobalTransaction.class);
         var advisor = new DefaultPointcutAdvisor(annotated, new GlobalTransactionAdvisor(accede, environment, keys));
         advisor.setOrder(ORDER);
         return advisor;

@@ -1,6 +1,5 @@
 package accede.spring;
 
-import java.lang.reflect.Proxy;
 import org.springframework.beans.factory.config.BeanFactoryPostProcessor;
 import org.springframework.beans.factory.config.BeanPostProcessor;
 import org.springframework.beans.factory.config.ConfigurableListableBeanFactory;
@@ -22,20 +21,12 @@ abstract class HttpClients implements BeanPostProcessor, BeanFactoryPostProcesso
     public void postProcessBeanFactory(ConfigurableListableBeanFactory beans) {
         ClassLoader loader = beans.getBeanClassLoader();
         for (String customizer : customizers) {
-            String name = "org.springframework.boot." + customizer;
+            String name = customizer.startsWith("org.") ? customizer : "org.springframework.boot." + customizer;
             if (ClassUtils.isPresent(name, loader)) {
-                beans.registerSingleton("accede:" + name, customizer(ClassUtils.resolveClassName(name, loader)));
+                beans.registerSingleton("accede:" + name, Proxies.implementing(
+                        ClassUtils.resolveClassName(name, loader), (proxy, method, arguments) -> hook(arguments[0])));
             }
         }
-    }
-
-    private Object customizer(Class<?> type) {
-        return Proxy.newProxyInstance(type.getClassLoader(), new Class<?>[] {type}, (proxy, method, arguments) ->
-                switch (method.getName()) {
-                    case "customize" -> hook(arguments[0]);
-                    case "equals" -> proxy == arguments[0];
-                    default -> method.invoke(this, arguments);
-                });
     }
 
     @Override

@@ -1,6 +1,8 @@
 package accede.spring;
 
 import accede.Accede;
+import accede.Work;
+import accede.XidContext;
 import java.time.Duration;
 import org.springframework.boot.availability.AvailabilityChangeEvent;
 import org.springframework.boot.availability.ReadinessState;
@@ -19,6 +21,11 @@ final class Phases implements SmartLifecycle, ApplicationListener<AvailabilityCh
     /** Migrations and Hibernate may start in any thread, but only while no request or message can arrive. */
     boolean isStarting() {
         return !hasCreatedBeans || Thread.currentThread() == startingThread;
+    }
+
+    /** Runs code that captures the thread's context. The start has none, but counts as local. */
+    <T> T inCallersContext(Work<T, RuntimeException> capture) {
+        return isStarting() && XidContext.capture().isEmpty() ? XidContext.local(capture) : capture.run();
     }
 
     /** Spring Boot announces this after the listeners of {@code ApplicationReadyEvent}, which often seed data. */

@@ -11,6 +11,7 @@ import feign.InvocationHandlerFactory;
 import feign.InvocationHandlerFactory.MethodHandler;
 import feign.Request;
 import feign.Response;
+import feign.codec.Decoder;
 import java.io.IOException;
 import java.lang.reflect.Method;
 import java.net.ConnectException;
@@ -18,11 +19,13 @@ import java.net.NoRouteToHostException;
 import java.net.UnknownHostException;
 import java.util.Arrays;
 import java.util.Collection;
+import java.util.Collections;
 import java.util.LinkedHashMap;
 import java.util.List;
 import java.util.Map;
 import java.util.Set;
 import java.util.TreeMap;
+import java.util.WeakHashMap;
 import java.util.function.UnaryOperator;
 import java.util.stream.Collectors;
 
@@ -32,40 +35,73 @@ import java.util.stream.Collectors;
  */
 public final class StrictCapability implements Capability {
     private static final ThreadLocal<Attempt> LAST = new ThreadLocal<>();
+    /** The interfaces whose methods a capability watches. */
+    private static final Set<Class<?>> WATCHED = Collections.synchronizedSet(Collections.newSetFromMap(
+            new WeakHashMap<>()));
 
     private final Set<Integer> allowed;
+    private final boolean watchesMethods;
 
     /** Creates a capability for which these error statuses are no failure. */
     public StrictCapability(int... allowed) {
-        this.allowed = Arrays.stream(allowed).boxed().collect(Collectors.toUnmodifiableSet());
+        this(Arrays.stream(allowed).boxed().collect(Collectors.toUnmodifiableSet()), true);
+    }
+
+    private StrictCapability(Set<Integer> allowed, boolean watchesMethods) {
+        this.allowed = allowed;
+        this.watchesMethods = watchesMethods;
+    }
+
+    /** Returns a copy for a client whose methods {@link FeignClients} watches from outside. */
+    StrictCapability forRequestsOnly() {
+        return new StrictCapability(allowed, false);
     }
 
     @Override
     public Client enrich(Client client) {
         return (request, options) -> {
             String method = request.httpMethod().name();
-            Attempt attempt = LAST.get();
-            if (attempt == null) {
+            if (LAST.get() != null) {
+                return send(client, request, options, LAST.get());
+            }
+            if (XidContext.current().isEmpty()) {
                 return client.execute(with(request, StrictCall.headers(method)), options);
             }
-            attempt.checkRepeat();
-            attempt.request = request;
-            attempt.status = 0;
-            attempt.mayHaveWritten = StrictCall.mayHaveWritten(method, name -> null);
-            Response response;
+            // The builder has replaced the handler, so each request is a call of its own.
+            var attempt = new Attempt(StrictCall.begin(StrictCall.name(method, request.url())));
             try {
-                response = client.execute(with(request, attempt.headers(method)), options);
-            } catch (IOException error) {
-                attempt.mayHaveWritten &= !isFailureToConnect(error);
-                attempt.call.unanswered(attempt.mayHaveWritten);
+                Response response = send(client, request, options, attempt);
+                end(attempt, null);
+                return response;
+            } catch (Throwable error) {
+                end(attempt, describe(error));
                 throw error;
             }
-            attempt.status = response.status();
-            attempt.mayHaveWritten = StrictCall.mayHaveWritten(method, headers(response));
-            attempt.reportsWrites = response.headers().containsKey("x-accede-written");
-            attempt.isRollbackOnly = response.headers().containsKey(StrictCall.ROLLBACK_ONLY_HEADER);
-            return checked(attempt.call, request, response);
         };
+    }
+
+    private static Response send(Client client, Request request, Request.Options options, Attempt attempt)
+            throws IOException {
+        String method = request.httpMethod().name();
+        attempt.checkRepeat();
+        attempt.request = request;
+        attempt.status = 0;
+        attempt.hiddenFailure = "no response";
+        attempt.mayHaveWritten = StrictCall.mayHaveWritten(method, name -> null);
+        Response response;
+        try {
+            response = client.execute(with(request, attempt.headers(method)), options);
+        } catch (IOException error) {
+            attempt.mayHaveWritten &= !isFailureToConnect(error);
+            attempt.call.unanswered(attempt.mayHaveWritten);
+            throw error;
+        }
+        attempt.status = response.status();
+        attempt.hiddenFailure = null;
+        attempt.mayHaveWritten = StrictCall.mayHaveWritten(method, headers(response));
+        attempt.reportsWrites = response.headers().containsKey("x-accede-written");
+        attempt.isRollbackOnly = response.headers().containsKey(StrictCall.ROLLBACK_ONLY_HEADER);
+        return checked(attempt.call, request, response);
     }
 
     /** Each HTTP client has its own class for the timeout, or only a message. */
@@ -109,48 +145,75 @@ public final class StrictCapability implements Capability {
                 request.requestTemplate());
     }
 
+    /** Notes a failure, which a fallback may hide from {@link #watch}. */
+    @Override
+    public Decoder enrich(Decoder decoder) {
+        return (response, type) -> {
+            try {
+                return decoder.decode(response, type);
+            } catch (IOException | RuntimeException error) {
+                if (LAST.get() != null) {
+                    LAST.get().hiddenFailure = describe(error);
+                }
+                throw error;
+            }
+        };
+    }
+
     @Override
     public InvocationHandlerFactory enrich(InvocationHandlerFactory factory) {
-        return (target, handlers) -> {
+        return !watchesMethods ? factory : (target, handlers) -> {
+            WATCHED.add(target.type());
             Map<Method, MethodHandler> watched = new LinkedHashMap<>();
             // A default method only calls the others.
-            handlers.forEach((method, handler) -> watched.put(method,
-                    method.isDefault() ? handler : watching(Feign.configKey(target.type(), method), handler)));
+            handlers.forEach((method, handler) -> {
+                String name = Feign.configKey(target.type(), method);
+                watched.put(method, method.isDefault() ? handler : given -> watch(name, false, handler, given));
+            });
             return factory.create(target, watched);
         };
     }
 
-    private MethodHandler watching(String name, MethodHandler handler) {
-        return arguments -> {
-            if (XidContext.current().isEmpty()) {
-                return handler.invoke(arguments);
-            }
-            var call = StrictCall.begin(name);
-            // An interceptor may call another client, for example for a token.
-            Attempt outer = LAST.get();
-            var attempt = new Attempt(call);
-            LAST.set(attempt);
-            Throwable failure = null;
-            try {
-                return handler.invoke(arguments);
-            } catch (Throwable error) {
-                failure = error;
-                throw error;
-            } finally {
-                LAST.set(outer);
-                end(call, attempt, failure);
-            }
-        };
+    static boolean watchesMethodsOf(Class<?> client) {
+        return WATCHED.contains(client);
     }
 
-    private void end(StrictCall call, Attempt attempt, Throwable failure) {
+    /** Makes a call. A handler that may fall back can return although its request has failed, or was never sent. */
+    Object watch(String name, boolean mayFallBack, MethodHandler handler, Object[] arguments) throws Throwable {
+        if (XidContext.current().isEmpty()) {
+            return handler.invoke(arguments);
+        }
+        // An interceptor may call another client, for example for a token.
+        Attempt outer = LAST.get();
+        var attempt = new Attempt(StrictCall.begin(name));
+        LAST.set(attempt);
+        String failure = null;
+        try {
+            Object result = handler.invoke(arguments);
+            failure = mayFallBack ? attempt.hiddenFailure : null;
+            return result;
+        } catch (Throwable error) {
+            failure = describe(error);
+            throw error;
+        } finally {
+            LAST.set(outer);
+            end(attempt, failure);
+        }
+    }
+
+    /** Without the message, which may contain the whole URL. */
+    private static String describe(Throwable error) {
+        return error.getClass().getName();
+    }
+
+    private void end(Attempt attempt, String failure) {
         boolean isAllowed = allowed.contains(attempt.status) && !attempt.isRollbackOnly;
         if (attempt.status >= 400 && !isAllowed) {
-            call.failed("status " + attempt.status + attempt.where());
+            attempt.call.failed("status " + attempt.status + attempt.where());
         } else if (failure != null && !isAllowed) {
-            call.failed(failure.getClass().getName() + attempt.where());
+            attempt.call.failed(failure + attempt.where());
         } else {
-            call.succeeded();
+            attempt.call.succeeded();
         }
     }
 
@@ -161,6 +224,8 @@ public final class StrictCapability implements Capability {
         private String id;
         private Request request;
         private int status;
+        /** Why a result can only be a fallback's, or null. */
+        private String hiddenFailure = "no request sent, as when the call is blocked";
         private boolean isRollbackOnly;
         private boolean mayHaveWritten;
         private boolean reportsWrites;

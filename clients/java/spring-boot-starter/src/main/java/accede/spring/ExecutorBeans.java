@@ -1,0 +1,147 @@
+package accede.spring;
+
+import accede.XidContext;
+import java.lang.System.Logger.Level;
+import java.lang.reflect.Method;
+import java.lang.reflect.Modifier;
+import java.util.Collection;
+import java.util.Map;
+import java.util.concurrent.Callable;
+import java.util.concurrent.Executor;
+import java.util.concurrent.ForkJoinPool;
+import java.util.concurrent.PriorityBlockingQueue;
+import java.util.concurrent.ScheduledThreadPoolExecutor;
+import java.util.concurrent.ThreadPoolExecutor;
+import java.util.regex.Pattern;
+import java.util.stream.Stream;
+import org.aopalliance.intercept.MethodInterceptor;
+import org.aopalliance.intercept.MethodInvocation;
+import org.springframework.aop.framework.AopConfigException;
+import org.springframework.aop.framework.ProxyFactory;
+import org.springframework.aop.scope.ScopedObject;
+import org.springframework.aop.target.SingletonTargetSource;
+import org.springframework.beans.factory.config.BeanPostProcessor;
+import org.springframework.beans.factory.config.ConfigurableListableBeanFactory;
+import org.springframework.core.PriorityOrdered;
+import org.springframework.scheduling.TaskScheduler;
+
+/** Makes each executor or scheduler that is a bean run a task in the context of the thread that submits it. */
+final class ExecutorBeans implements BeanPostProcessor, PriorityOrdered {
+    private static final System.Logger LOG = System.getLogger(ExecutorBeans.class.getName());
+    private static final Pattern SUBMITS = Pattern.compile("execute|submit.*|schedule.*|invokeAll|invokeAny");
+    /** Spring cannot subclass the JDK's pools, which applications inject by class, but it can subclass these. */
+    private static final Map<Class<?>, Class<?>> SUBCLASSES = Map.of(ThreadPoolExecutor.class, Pool.class,
+            ScheduledThreadPoolExecutor.class, ScheduledPool.class, ForkJoinPool.class, StealingPool.class);
+
+    private final ConfigurableListableBeanFactory beans;
+    private final Phases phases;
+
+    ExecutorBeans(ConfigurableListableBeanFactory beans, Phases phases) {
+        this.beans = beans;
+        this.phases = phases;
+    }
+
+    /** Inside other libraries' proxies, which may look at the task's class. */
+    @Override
+    public int getOrder() {
+        return LOWEST_PRECEDENCE;
+    }
+
+    @Override
+    public Object postProcessAfterInitialization(Object bean, String name) {
+        if (!(bean instanceof Executor || bean instanceof TaskScheduler) || bean instanceof ScopedObject) {
+            return bean;
+        }
+        if (bean instanceof ThreadPoolExecutor pool && pool.getQueue() instanceof PriorityBlockingQueue<?>) {
+            return unhooked(bean, name, "its queue compares the tasks");
+        }
+        try {
+            Object proxy = proxyOf(bean);
+            return declaredType(bean, name).isInstance(proxy)
+                    ? proxy : unhooked(bean, name, "its class or one of its methods is final");
+        } catch (AopConfigException error) {
+            return unhooked(bean, name, "its class cannot be subclassed");
+        }
+    }
+
+    private static Object unhooked(Object bean, String name, String reason) {
+        LOG.log(Level.WARNING, "the tasks of the executor \"{0}\" get no transaction from their caller, because {1};"
+                + " wrap each one that writes in XidContext.carry or XidContext.local", name, reason);
+        return bean;
+    }
+
+    private Class<?> declaredType(Object bean, String name) {
+        Class<?> declared = beans.containsBeanDefinition(name)
+                ? beans.getMergedBeanDefinition(name).getResolvableType().toClass() : Object.class;
+        // A factory bean's definition has the factory's type, and nobody can name a class that is not public.
+        return declared.isInstance(bean) && !declared.isHidden() && !isInJdk(declared) ? declared : Object.class;
+    }
+
+    private Object proxyOf(Object bean) {
+        Class<?> type = SUBCLASSES.getOrDefault(bean.getClass(), bean.getClass());
+        var factory = new ProxyFactory(bean);
+        factory.setTargetSource(new SingletonTargetSource(bean) {
+            private static final long serialVersionUID = 1;
+
+            @Override
+            public Class<?> getTargetClass() {
+                return type;
+            }
+        });
+        factory.setProxyTargetClass(Proxies.canSubclass(type) && !isInJdk(type)
+                && Stream.of(type.getMethods()).noneMatch(ExecutorBeans::wouldMissTheTarget));
+        factory.addAdvice((MethodInterceptor) this::submit);
+        return factory.getProxy(beans.getBeanClassLoader());
+    }
+
+    private static boolean isInJdk(Class<?> type) {
+        return type.getName().startsWith("java.");
+    }
+
+    /** A final method would run on the proxy's empty fields. Spring's own executors have only a few such getters. */
+    private static boolean wouldMissTheTarget(Method method) {
+        Class<?> owner = method.getDeclaringClass();
+        return Modifier.isFinal(method.getModifiers()) && !isInJdk(owner)
+                && !owner.getName().startsWith("org.springframework.");
+    }
+
+    private Object submit(MethodInvocation call) throws Throwable {
+        Object[] arguments = call.getArguments();
+        if (arguments.length > 0 && SUBMITS.matcher(call.getMethod().getName()).matches()) {
+            Class<?> type = call.getMethod().getParameterTypes()[0];
+            arguments[0] = phases.inCallersContext(() -> carry(type, arguments[0]));
+        }
+        return call.proceed();
+    }
+
+    private static Object carry(Class<?> type, Object task) {
+        // A pool may sort such tasks.
+        if (task == null || task instanceof Comparable) {
+            return task;
+        }
+        if (type == Runnable.class) {
+            return XidContext.carry((Runnable) task);
+        }
+        if (type == Callable.class && task instanceof Callable<?> callable) {
+            return XidContext.carry(callable);
+        }
+        return type == Collection.class
+                ? ((Collection<?>) task).stream().map(each -> carry(Callable.class, each)).toList() : task;
+    }
+
+    /** Never constructed, like the other two: a proxy has no state of its own. */
+    abstract static class Pool extends ThreadPoolExecutor {
+        Pool() {
+            super(0, 0, 0, null, null);
+        }
+    }
+
+    abstract static class ScheduledPool extends ScheduledThreadPoolExecutor {
+        ScheduledPool() {
+            super(0);
+        }
+    }
+
+    abstract static class StealingPool extends ForkJoinPool {
+    }
+}

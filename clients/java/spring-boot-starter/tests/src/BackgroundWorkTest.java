@@ -1,0 +1,247 @@
+import static org.junit.jupiter.api.Assertions.assertEquals;
+import static org.junit.jupiter.api.Assertions.assertFalse;
+import static org.junit.jupiter.api.Assertions.assertSame;
+import static org.junit.jupiter.api.Assertions.assertThrows;
+
+import accede.StrictCall;
+import accede.XidContext;
+import accede.spring.AccedeAutoConfiguration;
+import accede.spring.Local;
+import java.time.Instant;
+import java.util.List;
+import java.util.Map;
+import java.util.concurrent.Callable;
+import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.CountDownLatch;
+import java.util.concurrent.ExecutionException;
+import java.util.concurrent.Executor;
+import java.util.concurrent.ExecutorService;
+import java.util.concurrent.Executors;
+import java.util.concurrent.ForkJoinPool;
+import java.util.concurrent.Future;
+import java.util.concurrent.FutureTask;
+import java.util.concurrent.PriorityBlockingQueue;
+import java.util.concurrent.ScheduledExecutorService;
+import java.util.concurrent.ScheduledThreadPoolExecutor;
+import java.util.concurrent.ThreadPoolExecutor;
+import java.util.concurrent.TimeUnit;
+import javax.sql.DataSource;
+import org.junit.jupiter.api.AfterEach;
+import org.junit.jupiter.api.Test;
+import org.springframework.beans.factory.InitializingBean;
+import org.springframework.beans.factory.config.BeanPostProcessor;
+import org.springframework.context.annotation.AnnotationConfigApplicationContext;
+import org.springframework.context.annotation.Bean;
+import org.springframework.core.task.SimpleAsyncTaskExecutor;
+import org.springframework.jdbc.core.JdbcTemplate;
+import org.springframework.scheduling.annotation.EnableScheduling;
+import org.springframework.scheduling.annotation.Scheduled;
+import org.springframework.scheduling.annotation.SchedulingConfigurer;
+import org.springframework.scheduling.concurrent.ThreadPoolTaskExecutor;
+import org.springframework.scheduling.concurrent.ThreadPoolTaskScheduler;
+
+class BackgroundWorkTest {
+    private final Customers rows = new Customers(2, true);
+    private final AnnotationConfigApplicationContext app = new AnnotationConfigApplicationContext();
+
+    /** The kinds of executors that applications declare. */
+    static class Pools {
+        @Bean
+        ThreadPoolExecutor jdk() {
+            return (ThreadPoolExecutor) Executors.newFixedThreadPool(1);
+        }
+
+        @Bean
+        ExecutorService hidden() {
+            return Executors.newSingleThreadExecutor();
+        }
+
+        @Bean
+        ScheduledExecutorService anonymous() {
+            return new ScheduledThreadPoolExecutor(1) { };
+        }
+
+        @Bean
+        ScheduledThreadPoolExecutor timer() {
+            return new ScheduledThreadPoolExecutor(1);
+        }
+
+        @Bean
+        ForkJoinPool stealing() {
+            return new ForkJoinPool(1);
+        }
+
+        @Bean
+        Executor lambda() {
+            return task -> new Thread(task).start();
+        }
+
+        @Bean
+        ThreadPoolTaskExecutor spring() {
+            return new ThreadPoolTaskExecutor();
+        }
+
+        @Bean
+        SimpleAsyncTaskExecutor simple() {
+            return new SimpleAsyncTaskExecutor();
+        }
+
+        @Bean
+        ThreadPoolTaskScheduler scheduler() {
+            return new ThreadPoolTaskScheduler();
+        }
+    }
+
+    /** Runs its task once, from a private method. */
+    @EnableScheduling
+    static class Job {
+        private final Runnable task;
+
+        Job(Runnable task) {
+            this.task = task;
+        }
+
+        @Scheduled(fixedDelay = 3_600_000)
+        private void run() {
+            task.run();
+        }
+    }
+
+    static class Audit {
+        @Local
+        void record(Runnable write) {
+            write.run();
+        }
+    }
+
+    private void start(Class<?>... beans) {
+        app.registerBean("pool", DataSource.class, () -> rows.pool);
+        app.register(AccedeAutoConfiguration.class);
+        List.of(beans).forEach(app::register);
+        app.refresh();
+    }
+
+    @AfterEach
+    void stop() {
+        app.close();
+    }
+
+    private int insert(String name) {
+        return new JdbcTemplate(app.getBean("pool", DataSource.class)).update(Customers.INSERT, rows.email(name));
+    }
+
+    /** The thread that has started the application counts as local, because nothing says that the start is over. */
+    private static <T> T inNewThread(Callable<T> work) throws Exception {
+        var result = new FutureTask<>(work);
+        new Thread(result).start();
+        return result.get();
+    }
+
+    @Test
+    void eachExecutorBeanCarriesItsCallersContext() throws Exception {
+        start(Pools.class);
+        Map<String, Executor> executors = app.getBeansOfType(Executor.class);
+        assertEquals(9, executors.size());
+        for (String name : executors.keySet()) {
+            Executor executor = executors.get(name);
+            Support.rollBack(() -> CompletableFuture.runAsync(() -> insert("undone " + name), executor).get());
+            inNewThread(() -> XidContext.local(() -> CompletableFuture.runAsync(() -> insert(name), executor).get()));
+            Support.assertSqlState("0A000",
+                    () -> inNewThread(() -> CompletableFuture.runAsync(() -> insert("lost"), executor).get()));
+        }
+        Support.rollBack(() -> {
+            app.getBean("jdk", ThreadPoolExecutor.class).invokeAll(List.of(() -> insert("all"))).get(0).get();
+            app.getBean(ForkJoinPool.class).submit(() -> insert("submitted")).get();
+            app.getBean(ThreadPoolTaskScheduler.class).schedule(() -> insert("scheduled"), Instant.EPOCH).get();
+        });
+        rows.expect(executors.keySet().toArray(String[]::new));
+    }
+
+    @Test
+    void taskThatOutlivesItsTransactionWritesOnlyAfterACommit() throws Exception {
+        start(Pools.class);
+        var timer = app.getBean("anonymous", ScheduledExecutorService.class);
+        var hasEnded = new CountDownLatch(1);
+        Future<?> busy = timer.submit(() -> hasEnded.await(1, TimeUnit.HOURS));
+        Future<?> kept = Support.ACCEDE.transaction("commits",
+                () -> List.of(timer.schedule(() -> insert("kept"), 1, TimeUnit.MILLISECONDS))).get(0);
+        var refused = new CompletableFuture<Future<?>>();
+        Support.rollBack(() -> refused.complete(timer.schedule(() -> insert("refused"), 1, TimeUnit.MILLISECONDS)));
+        hasEnded.countDown();
+        busy.get();
+        kept.get();
+        assertThrows(ExecutionException.class, refused.get()::get);
+        rows.expect("kept");
+    }
+
+    @Test
+    void poolThatSortsItsTasksKeepsThem() {
+        var sorting = new ThreadPoolExecutor(1, 1, 0, TimeUnit.SECONDS, new PriorityBlockingQueue<>());
+        app.registerBean(ThreadPoolExecutor.class, () -> sorting);
+        start();
+        assertSame(sorting, app.getBean(ThreadPoolExecutor.class));
+    }
+
+    @Test
+    void taskThatTheStartSubmitsMayWrite() throws Exception {
+        var seeded = new CompletableFuture<Future<?>>();
+        app.registerBean(InitializingBean.class, () -> () -> {
+            var jdbc = new JdbcTemplate(app.getBean("pool", DataSource.class));
+            seeded.complete(app.getBean("timer", ExecutorService.class).submit(() -> {
+                Support.await("the start is over", app::isRunning);
+                return jdbc.update(Customers.INSERT, rows.email("seed"));
+            }));
+        });
+        start(Pools.class);
+        seeded.get().get();
+        rows.expect("seed");
+    }
+
+    @Test
+    void scheduledMethodIsLocalOnlyWhereTheSchedulerCallsIt() throws Exception {
+        var ran = new FutureTask<>(() -> {
+            insert("job");
+            assertFalse(StrictCall.headers("POST").containsKey("x-accede-context"));
+            app.getBean("jdk", ExecutorService.class).submit(() -> insert("its task")).get();
+            Support.rollBack(() -> {
+                insert("undone");
+                Support.assertSqlState("0A000", () -> XidContext.suspend(() -> insert("suspended")));
+            });
+            return null;
+        });
+        app.registerBean(Job.class, () -> new Job(ran));
+        // No bean, so it carries nothing.
+        ScheduledExecutorService own = Executors.newSingleThreadScheduledExecutor();
+        app.registerBean(SchedulingConfigurer.class, () -> tasks -> tasks.setScheduler(own));
+        start(Pools.class);
+        ran.get();
+        own.shutdown();
+        var direct = new Job(() -> insert("direct " + Thread.currentThread().getName()));
+        Support.rollBack(() -> {
+            direct.run();
+            Support.assertSqlState("0A000", () -> inNewThread(Executors.callable(direct::run)));
+        });
+        rows.expect("job", "its task");
+    }
+
+    @Test
+    void localMethodWritesOutsideItsCallersTransaction() throws Exception {
+        start(Audit.class);
+        var audit = app.getBean(Audit.class);
+        Support.rollBack(() -> audit.record(() -> insert("audit")));
+        inNewThread(Executors.callable(() -> audit.record(() -> insert("thread"))));
+        rows.expect("audit", "thread");
+    }
+
+    @Test
+    void dataSourceThatAPostProcessorNeedsJoinsToo() throws Exception {
+        app.registerBean(BeanPostProcessor.class, () -> {
+            app.getBean("pool");
+            return new BeanPostProcessor() { };
+        });
+        start();
+        Support.rollBack(() -> insert("undone"));
+        Support.ACCEDE.transaction("early", () -> insert("kept"));
+        rows.expect("kept");
+    }
+}

@@ -1,0 +1,33 @@
+package accede;
+
+import java.util.function.Predicate;
+
+/**
+ * Lets a framework's integration declare that the jobs which the framework runs make ordinary writes.
+ *
+ * <p>A job is recognized by the framework's classes on the stack. A proxy around the job's method could not tell the
+ * framework's call from that of a thread which has lost its transaction, and could not reach a private method.
+ */
+public final class BackgroundJobs {
+    private static volatile Predicate<String> runsJobs;
+
+    private BackgroundJobs() {
+    }
+
+    /** From now on, code without a context runs as in {@link XidContext#local(Work)} if such a class has called it. */
+    public static void recognize(Predicate<String> className) {
+        runsJobs = className;
+    }
+
+    /** Whether the current thread is running a job. */
+    static boolean isRunning() {
+        Predicate<String> runner = runsJobs;
+        return runner != null && StackWalker.getInstance().walk(frames -> frames
+                .takeWhile(frame -> !setsScope(frame)).anyMatch(frame -> runner.test(frame.getClassName())));
+    }
+
+    /** Such a frame has taken the context away on purpose, as {@link XidContext#suspend(Work)} does. */
+    private static boolean setsScope(StackWalker.StackFrame frame) {
+        return frame.getClassName().equals(XidContext.class.getName()) && frame.getMethodName().equals("in");
+    }
+}
