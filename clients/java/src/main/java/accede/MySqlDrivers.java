@@ -19,7 +19,7 @@ final class MySqlDrivers {
     private MySqlDrivers() {
     }
 
-    private static Stream<Class<?>> load(String name) {
+    static Stream<Class<?>> load(String name) {
         try {
             return Stream.of(Class.forName(name, false, MySqlDrivers.class.getClassLoader()));
         } catch (ClassNotFoundException absent) {

@@ -23,6 +23,7 @@ interface ProxySession {
     Set<String> PENDING_STATES = Set.of("written", "failed");
 
     static ProxySession of(Connection connection) throws SQLException {
+        ShardingSphere.refuse(connection);
         if (isPostgreSql(connection)) {
             return new PostgreSqlSession(connection);
         }
@@ -32,6 +33,15 @@ interface ProxySession {
         throw new SQLFeatureNotSupportedException(connection.getMetaData().getDatabaseProductName() + " cannot join a"
                 + " global transaction; an XidDataSource needs PostgreSQL, MySQL or MariaDB behind accede proxy",
                 REFUSED);
+    }
+
+    /** Names the database or the driver if it can never join, whatever its settings are. Otherwise returns null. */
+    static String foreignKind(Connection connection) throws SQLException {
+        if (ShardingSphere.isBehind(connection)) {
+            return ShardingSphere.NAME;
+        }
+        return isPostgreSql(connection) || isMySql(connection) ? null
+                : connection.getMetaData().getDatabaseProductName();
     }
 
     static boolean isPostgreSql(Connection connection) throws SQLException {

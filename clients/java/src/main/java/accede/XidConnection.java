@@ -30,17 +30,11 @@ final class XidConnection extends Forwarder {
 
     static Connection wrap(Connection connection, XidDataSource.Container container, Runnable leaveGate)
             throws SQLException {
-        try {
-            var checkout = new Checkout(connection, container, leaveGate);
-            // For what bypasses the wrapper, such as metadata queries and large objects.
-            checkout.join();
-            checkout.noteBegin();
-            return new XidConnection(connection, checkout, null, null).as(Connection.class);
-        } catch (SQLException error) {
-            try (connection) {
-                throw error;
-            }
-        }
+        var checkout = new Checkout(connection, container, leaveGate);
+        // For what bypasses the wrapper, such as metadata queries and large objects.
+        checkout.join();
+        checkout.noteBegin();
+        return new XidConnection(connection, checkout, null, null).as(Connection.class);
     }
 
     @Override

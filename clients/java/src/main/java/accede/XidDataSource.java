@@ -27,6 +27,8 @@ public final class XidDataSource implements DataSource, Closeable {
 
     private final DataSource source;
     private final Container container;
+    /** Null unless this is a {@link #member}. */
+    private final String advice;
 
     /** Wraps a pool or another data source. */
     public XidDataSource(DataSource source) {
@@ -35,11 +37,26 @@ public final class XidDataSource implements DataSource, Closeable {
 
     /** Wraps a data source for a framework's integration, such as the Spring Boot starter. */
     public XidDataSource(DataSource source, Container container) {
+        this(source, container, null);
         Safety.requireKnownLevel();
+        HookedSources.add(this.source);
+    }
+
+    private XidDataSource(DataSource source, Container container, String advice) {
         // Two wrappers with different containers would tell the proxy different things.
         this.source = source instanceof XidDataSource wrapper ? wrapper.source : Objects.requireNonNull(source);
         this.container = container;
-        HookedSources.add(this.source);
+        this.advice = advice;
+    }
+
+    /**
+     * For a framework's integration: wraps one of the data sources among which this one routes. The member may be of a
+     * kind that cannot join, such as H2. It then works as usual without an XID, and refuses each statement under one.
+     *
+     * @param advice how that refusal ends
+     */
+    public XidDataSource member(DataSource member, String advice) {
+        return new XidDataSource(member, container, Objects.requireNonNull(advice));
     }
 
     @Override
@@ -60,7 +77,7 @@ public final class XidDataSource implements DataSource, Closeable {
             try {
                 Connection connection = connect.run();
                 if (!late.mustWait()) {
-                    return XidConnection.wrap(connection, container, leaveGate);
+                    return wrap(connection, leaveGate);
                 }
                 // The scope has ended during the checkout. A task that waited with a connection could starve the pool.
                 connection.close();
@@ -68,6 +85,22 @@ public final class XidDataSource implements DataSource, Closeable {
             } catch (Throwable failure) {
                 leaveGate.run();
                 throw failure;
+            }
+        }
+    }
+
+    private Connection wrap(Connection connection, Runnable leaveGate) throws SQLException {
+        try {
+            String foreign = advice == null ? null : ProxySession.foreignKind(connection);
+            if (foreign == null) {
+                return XidConnection.wrap(connection, container, leaveGate);
+            }
+            // It never waits for a global lock.
+            leaveGate.run();
+            return ForeignConnection.wrap(connection, foreign + " cannot join a global transaction; " + advice);
+        } catch (SQLException error) {
+            try (connection) {
+                throw error;
             }
         }
     }

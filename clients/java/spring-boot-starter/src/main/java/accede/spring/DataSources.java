@@ -4,10 +4,10 @@ import accede.XidDataSource;
 import java.lang.System.Logger.Level;
 import java.sql.SQLException;
 import java.sql.SQLFeatureNotSupportedException;
+import java.util.ArrayList;
 import java.util.Collections;
 import java.util.IdentityHashMap;
-import java.util.LinkedHashMap;
-import java.util.Map;
+import java.util.List;
 import java.util.Set;
 import javax.sql.DataSource;
 import org.springframework.aop.scope.ScopedObject;
@@ -30,7 +30,7 @@ final class DataSources implements BeanPostProcessor, SmartInitializingSingleton
     private final XidDataSource.Container container;
     /** The beans that are hooked or deliberately outside. */
     private final Set<Object> handled = Collections.synchronizedSet(Collections.newSetFromMap(new IdentityHashMap<>()));
-    private final Map<String, XidDataSource> unchecked = new LinkedHashMap<>();
+    private final List<Runnable> checks = new ArrayList<>();
     private boolean hasStarted;
 
     DataSources(ConfigurableListableBeanFactory beans, AccedeProperties settings, XidDataSource.Container container) {
@@ -49,9 +49,16 @@ final class DataSources implements BeanPostProcessor, SmartInitializingSingleton
             handled.add(bean);
             return bean;
         }
+        if (DynamicRouter.canHook(source)) {
+            var router = new DynamicRouter(source, name, container,
+                    (member, memberName) -> settings.outsideDataSources().contains(memberName) || isHandled(member));
+            checkSoon(() -> router.withDefaultMember(DataSources::check));
+            handled.add(router.proxy);
+            return router.proxy;
+        }
         // This also replaces an application's own wrapper, which knows nothing of the start-up or of listeners.
         var hooked = new XidDataSource(source, container);
-        checkSoon(name, hooked);
+        checkSoon(() -> check(name, hooked));
         Object proxy = bean instanceof XidDataSource ? hooked : Proxies.intercepting(bean, call -> {
             Object[] login = call.getArguments();
             if (!call.getMethod().getName().equals("getConnection")) {
@@ -88,11 +95,11 @@ final class DataSources implements BeanPostProcessor, SmartInitializingSingleton
                         || isHandled(routing.getResolvedDefaultDataSource()));
     }
 
-    private synchronized void checkSoon(String name, XidDataSource source) {
+    private synchronized void checkSoon(Runnable check) {
         if (hasStarted) {
-            check(name, source);
+            check.run();
         } else {
-            unchecked.put(name, source);
+            checks.add(check);
         }
     }
 
@@ -100,8 +107,8 @@ final class DataSources implements BeanPostProcessor, SmartInitializingSingleton
     @Override
     public synchronized void afterSingletonsInstantiated() {
         hasStarted = true;
-        unchecked.forEach(DataSources::check);
-        unchecked.clear();
+        checks.forEach(Runnable::run);
+        checks.clear();
     }
 
     private static void check(String name, XidDataSource source) {
