@@ -18,6 +18,7 @@ final class XidConnection extends Forwarder {
     private final String prepared;
     /** Whether this forwards to a statement whose rows can write, which no wrapper sees. */
     private final boolean isUpdatable;
+    private final PendingBatch batch = new PendingBatch();
 
     private XidConnection(Object target, Checkout checkout, Connection owner, String prepared) throws SQLException {
         super(target);
@@ -45,6 +46,9 @@ final class XidConnection extends Forwarder {
         }
         if ((name.equals("isWrapperFor") || name.equals("unwrap")) && arguments[0] == Checkout.class) {
             return name.equals("unwrap") ? checkout : Boolean.TRUE;
+        }
+        if (statement != null) {
+            batch.before(name, statement);
         }
         Object result = route(name, arguments, () -> forward(method, arguments));
         Class<?> type = method.getReturnType();
