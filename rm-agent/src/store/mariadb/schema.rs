@@ -54,6 +54,8 @@ pub(crate) async fn create(url: &str) -> Result<(), Error> {
     let pool = connect(url).await?;
     let create = async {
         start_check::require_supported_server(&pool).await?;
+        // The migrations would add their columns to Seata's table, and succeed.
+        start_check::refuse_seata(&pool).await?;
         let created = sqlx::raw_sql(SQL).execute(&pool).await;
         created.map_err(Error::database("creating the tables"))
     };

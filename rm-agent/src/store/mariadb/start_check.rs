@@ -54,6 +54,15 @@ async fn check_all(pool: &MySqlPool) -> Result<(), Error> {
     check_version(pool).await
 }
 
+/// Fails only if `undo_log` is Seata's table.
+pub(crate) async fn refuse_seata(pool: &MySqlPool) -> Result<(), Error> {
+    // The first column is the XID.
+    match check_columns(pool, &COLUMNS[..1]).await {
+        Err(seata @ Error::Configuration(_)) => Err(seata),
+        _ => Ok(()),
+    }
+}
+
 async fn check_columns(
     pool: &MySqlPool,
     columns: &[(&str, &str, &str, &str)],

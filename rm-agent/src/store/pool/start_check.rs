@@ -36,7 +36,9 @@ pub(in crate::store) fn wrong_type(
     if (table, column) == ("undo_log", "xid") && found.contains("char") {
         return Err(Error::Configuration(
             "the table undo_log belongs to Seata. Seata's clients and this agent do not see \
-             each other's row locks, so they must not change the same tables: give this \
+             each other's row locks, so they must not change the same tables. To replace \
+             Seata's client, let its transactions end and drop that table, as \"Moving to the \
+             Spring Boot starter\" in docs/guides/from-seata.md describes. Otherwise give this \
              service its own database"
                 .to_owned(),
         ));

@@ -80,7 +80,14 @@ pub(crate) async fn create(url: &str) -> Result<(), Error> {
         sqlx::raw_sql(AssertSqlSafe(sql)).execute(&pool).await
     };
     let created = create.await;
+    // Only after a failure, because Seata's table may be in a later schema of the search path.
+    let explained = if created.is_err() {
+        start_check::refuse_seata(&pool).await
+    } else {
+        Ok(())
+    };
     pool.close().await;
+    explained?;
     created
         .map(drop)
         .map_err(Error::database("creating the tables"))

@@ -116,6 +116,15 @@ pub(super) async fn check_undoer(undoer: &PgPool, other: &PgPool) -> Result<(), 
     .await
 }
 
+/// Fails only if `undo_log` is Seata's table.
+pub(crate) async fn refuse_seata(pool: &PgPool) -> Result<(), Error> {
+    // The first column is the XID.
+    match check_columns(pool, &COLUMNS[..1]).await {
+        Err(seata @ Error::Configuration(_)) => Err(seata),
+        _ => Ok(()),
+    }
+}
+
 async fn check_columns(pool: &PgPool, columns: &[(&str, &str, &str)]) -> Result<(), Error> {
     let found = sqlx::raw_sql(
         "SELECT c.relname::text, a.attname::text, format_type(a.atttypid, NULL), a.attnotnull

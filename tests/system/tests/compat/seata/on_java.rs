@@ -172,7 +172,11 @@ impl Shop<'_> {
             url => agent().mariadb("shared", url),
         };
         let refused = shared.start().await.unwrap_err().to_string();
-        ensure!(refused.contains("undo_log belongs to Seata"), "{refused}");
+        let not_created = schema::create(&self.databases[0]).await.unwrap_err();
+        for error in [refused, not_created.to_string()] {
+            ensure!(error.contains("undo_log belongs to Seata"), "{error}");
+            ensure!(error.contains("docs/guides/from-seata.md"), "{error}");
+        }
 
         let own = postgres::database().await;
         schema::create(&own).await?;
