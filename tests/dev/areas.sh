@@ -225,6 +225,7 @@ area_packages() {
     for language in java node python; do version="with $language" slow rust_scenarios "$language"; done
     # The scenarios in the other mode, and rushes that must end within their transactions' timeout.
     for language in java go node python; do slow alone client_run "$language/test" --scenarios; done
+    slow on_mysql client_run java/test --mysql-table
     slow on_mysql client_run java/spring-boot-starter/libraries/test
     slow client_run node/test --slow
     slow client_run python/test -m slow

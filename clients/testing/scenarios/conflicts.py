@@ -23,7 +23,8 @@ def _runs(world: World, *steps: Step) -> int:
 
 def _add(account: str, amount: int) -> Step:
     """Names no key, so that the statement locks its row before it waits for the row's owner."""
-    return ["sql", f"UPDATE account SET balance = balance + {amount} WHERE id || '' = '{account}'"]
+    where = f"concat(id, '') = '{account}'"
+    return ["sql", f"UPDATE account SET balance = balance + {amount} WHERE {where}"]
 
 
 def _balances(world: World) -> list[str]:
@@ -78,13 +79,19 @@ def the_victim_of_opposite_lock_orders_is_retried(world: World) -> None:
     # With held sessions, either transaction may become the victim.
     if world.is_held:
         return
+
+    def add(account: str, amount: int) -> Step:
+        # Without a key, InnoDB would lock both rows. The transactions then wait in turns, and the
+        # coordinator never sees their deadlock.
+        return ["add", account, amount] if world.is_mysql else _add(account, amount)
+
     world.servers.sql("INSERT INTO account VALUES ('bob', 100)")
     other = world.begin()
-    same(world.call(other, _add("ann", 1)).status, 200)
+    same(world.call(other, add("ann", 1)).status, 200)
     crossing: list[Future[None]] = []
 
     def finish_other() -> None:
-        same(world.call(other, retry(_add("bob", 1))).status, 200)
+        same(world.call(other, retry(add("bob", 1))).status, 200)
         world.commit(other)
 
     def cross_once() -> None:
@@ -94,5 +101,5 @@ def the_victim_of_opposite_lock_orders_is_retried(world: World) -> None:
 
     # The second run lets the other transaction finish, or they could deadlock again.
     await_other = world.meanwhile(lambda: [it.result() for it in crossing])
-    steps = _add("bob", 10), world.meanwhile(cross_once), call(world.own_url, _add("ann", 10))
+    steps = add("bob", 10), world.meanwhile(cross_once), call(world.own_url, add("ann", 10))
     same((world.run(_with_retries(await_other, *steps)), _balances(world)), ([], ["111", "111"]))

@@ -5,6 +5,7 @@ from __future__ import annotations
 import subprocess
 import threading
 from contextlib import ExitStack
+from urllib.parse import urlsplit
 
 _END = "end of the result:"
 
@@ -33,3 +34,21 @@ class Database:
                     raise RuntimeError(f"{statement!r} failed with SQLSTATE {line.split()[-1]}")
                 rows.append(line)
         raise RuntimeError(f"psql exited during {statement!r}")
+
+
+class MySqlDatabase:
+    """Starts a client for each statement, because in batch mode it exits after an error."""
+
+    def __init__(self, url: str) -> None:
+        parts = urlsplit(url)
+        self._command = [
+            *["mariadb", "--no-defaults", "--batch", "--skip-column-names"],
+            *[f"--host={parts.hostname}", f"--port={parts.port}", f"--user={parts.username}"],
+            parts.path.removeprefix("/"),
+        ]
+
+    def sql(self, statements: str) -> str:
+        """Returns one line for each row."""
+        return subprocess.run(
+            self._command, input=statements, check=True, capture_output=True, text=True
+        ).stdout.strip()

@@ -40,7 +40,8 @@ def retried(world: World, *first_attempt: Step) -> tuple[str, set[str]]:
 def a_5xx_after_a_write_rolls_back_beneath_a_retrying_transport(world: World) -> None:
     writes: list[Step] = [
         A,
-        ["sql", "SELECT add_entry('a')"],
+        # The proxy for MySQL refuses a function that writes.
+        ["sql", "INSERT INTO entry VALUES ('a')" if world.is_mysql else "SELECT add_entry('a')"],
         ["publish", "a"],
         ["act", "pay", 1],
         ["after_commit", "a"],
@@ -134,7 +135,7 @@ def a_caught_failure_of_a_local_commit_prevents_the_global_one(world: World) -> 
 @scenario
 def a_caught_duplicate_key_is_harmless(world: World) -> None:
     duplicate = ["sql", "INSERT INTO account VALUES ('ann', 0)"]
-    same(world.run(transaction(catch(duplicate), A)), ["23505"])
+    same(world.run(transaction(catch(duplicate), A)), ["23000" if world.is_mysql else "23505"])
     same(world.entries(), {"a"})
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import hashlib
 import json
+import uuid
 from concurrent.futures import Future
 
 from vocabulary import FAIL, REQUESTED, A, B, keyed, same, scenario, threads, transaction, unique
@@ -52,7 +53,8 @@ def every_package_reads_the_same_stored_key(world: World) -> None:
     id_ = hashlib.sha256(f"accede-key\0scenario\0{key}".encode()).hexdigest()[:32]
     content = int.from_bytes(hashlib.sha256(b'{"a":1,"b":"<"}').digest()[:8], "big")
     answer = json.dumps({"content": str(content), "result": "stored"})
-    world.servers.sql(f"INSERT INTO accede_answer VALUES ('{id_}', '{answer}')")
+    values = f"'{uuid.UUID(id_)}', '{answer}'"
+    world.servers.sql(f"INSERT INTO accede_answer (message_id, answer) VALUES ({values})")
     same(world.run(keyed(key, FAIL, request={"b": "<", "a": 1})), ["stored"])
 
 

@@ -65,7 +65,7 @@ def start(servers: Servers, command: Sequence[str], replicas: int) -> None:
 
 def play_with_package(arguments: argparse.Namespace, home: Path, exits: ExitStack) -> int:
     import_scenarios(arguments.mode)
-    servers = Servers(home, exits, arguments.mode, arguments.checks)
+    servers = Servers(home, exits, arguments.mode, arguments.checks, arguments.mysql)
     start(servers, arguments.command, replicas=2 if arguments.rush else 1)
     scenarios = rush.LARGE if arguments.rush else SCENARIOS
     return play(World(servers, arguments.async_hooks), scenarios, arguments.only)
@@ -94,6 +94,7 @@ def main() -> None:
         default=os.environ.get("ACCEDE_TEST_CHECKS", "level"),
         help="ACCEDE_SAFETY=1, or else the value of ACCEDE_CHECKS",
     )
+    parser.add_argument("--mysql", action="store_true", help="use MySQL or MariaDB, in AT mode")
     parser.add_argument("--rush", action="store_true", help="send 100 orders to two replicas")
     parser.add_argument("--async-hooks", action="store_true", help="hooks start as tasks")
     parser.add_argument(
@@ -108,6 +109,10 @@ def main() -> None:
         parser.error("give the command that starts a service, or --rust")
     if arguments.rush and arguments.rust:
         parser.error("--rush is only for the packages")
+    if arguments.mysql and (arguments.rust or arguments.rush or arguments.mode == "held"):
+        parser.error("--mysql cannot be combined with --rust, --rush or --mode held")
+    if arguments.mysql and arguments.checks != "level":
+        parser.error("--mysql needs the level")
     with ExitStack() as exits:
         home = Path(exits.enter_context(tempfile.TemporaryDirectory(prefix="accede-scenarios-")))
         failures = (play_with_rust if arguments.rust else play_with_package)(arguments, home, exits)

@@ -12,7 +12,7 @@ from pathlib import Path
 from urllib.parse import urlsplit
 
 import web
-from database import Database
+from database import Database, MySqlDatabase
 from network import Network
 from processes import Processes, psql, until
 from provider import Provider
@@ -21,8 +21,12 @@ from provider import Provider
 class Servers:
     """Everything stops when `exits` closes, or when this process dies."""
 
-    def __init__(self, home: Path, exits: ExitStack, mode: str, checks: str) -> None:
-        self.home, self.mode, self.checks = home, mode, checks
+    _database: Database | MySqlDatabase
+
+    def __init__(
+        self, home: Path, exits: ExitStack, mode: str, checks: str, is_mysql: bool = False
+    ) -> None:
+        self.home, self.mode, self.checks, self.is_mysql = home, mode, checks, is_mysql
         self.peer, self.network = web.Peer(), Network()
         self.provider = Provider(self.peer)
         self._processes, self._exits = Processes(home, exits), exits
@@ -42,7 +46,7 @@ class Servers:
         # lib/pq demands 1,000 SCRAM iterations, which are slow in an unoptimized proxy. A large
         # rush needs dozens of logins at once, so it uses the superuser, who needs no password.
         role = "postgres" if replicas > 1 else "app"
-        self._owner = self._create_database(role)
+        self._owner = self._create_on_mysql() if self.is_mysql else self._create_database(role)
         until("a leader", self._leader)
         if command:
             self._start_behind_proxy(command, role, secret)
@@ -53,6 +57,8 @@ class Servers:
         flags = ["--mode", self.mode, *listen]
         if self.mode == "held" and self.checks != "level":
             flags += ["--reads", "wait"]
+        if self.is_mysql:
+            flags += ["--allow-function", "conflict_once"]
         self._start("proxy", [self._daemon, "proxy", self._owner, *flags])
         until("the proxy", lambda: web.get(f"http://127.0.0.1:{http}/readyz") == 200)
         database = urlsplit(self._owner)._replace(netloc=f"{role}:secret@127.0.0.1:{port}")
@@ -163,6 +169,18 @@ class Servers:
         if self.mode == "at":
             self.accede("schema", "capture", owner)
         return owner
+
+    def _create_on_mysql(self) -> str:
+        """Returns its URL for root."""
+        server, name = os.environ["ACCEDE_TEST_MYSQL_DIRECT_URL"], f"scenarios_{os.getpid()}"
+        MySqlDatabase(server).sql(
+            f"CREATE DATABASE {name}; GRANT ALL ON {name}.* TO app@'127.0.0.1'"
+        )
+        url = urlsplit(server)._replace(path=f"/{name}").geturl()
+        self._database = MySqlDatabase(url)
+        self.sql(Path(__file__).with_name("schema-mysql.sql").read_text())
+        self.accede("schema", "create", url)
+        return url
 
     def _environment(self, settings: Mapping[str, str]) -> dict[str, str]:
         common = {"ACCEDE_COORDINATOR": ",".join(self.coordinators)}

@@ -285,7 +285,8 @@ def top_up_beside_a_rollback(world: World, step: Step) -> list[str]:
 
 @scenario
 def an_ordinary_write_does_not_make_a_rollback_stuck(world: World) -> None:
-    expected = ["150"] if world.is_held else ["40001", "100"]
+    # On MySQL and MariaDB, an ordinary write waits before it locks the row.
+    expected = ["150"] if world.is_held or world.is_mysql else ["40001", "100"]
     same(top_up_beside_a_rollback(world, ["add", "ann", 50]), expected)
 
 

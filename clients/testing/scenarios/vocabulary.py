@@ -55,5 +55,7 @@ def saga(*steps: dict[str, object]) -> Step:
 
 def conflict_once(world: World) -> Step:
     """A statement that meets a serialization failure the first time only."""
-    world.servers.sql("SELECT setval('attempt', 1, false)")
+    world.servers.sql(
+        "UPDATE attempt SET count = 0" if world.is_mysql else "SELECT setval('attempt', 1, false)"
+    )
     return ["sql", "SELECT conflict_once()"]

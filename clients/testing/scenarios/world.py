@@ -26,6 +26,7 @@ class World:
         self.has_all_checks = servers.checks != "warn"
         self.has_level = servers.checks == "level"
         self.is_held = servers.mode == "held"
+        self.is_mysql = servers.is_mysql
         self.own_url = self.callee_url = f"{servers.service}/run"
         self.messages: list[str] = []
         url = self.peer.route(self._deliver)

@@ -22,16 +22,21 @@ public final class Service {
     private Service() {
     }
 
+    static boolean isOnMySql() {
+        return System.getenv("DATABASE_URL").startsWith("mysql:");
+    }
+
     /** Starts the service. */
     public static void main(String[] arguments) {
         var database = URI.create(System.getenv("DATABASE_URL"));
         String[] login = database.getUserInfo().split(":");
+        String withoutLevel = Safety.isOn() ? "" : "?options=-c%20accede.xid%3Drequired";
         var application = new SpringApplication(Service.class);
         application.setDefaultProperties(Map.of(
                 "server.address", "127.0.0.1",
                 "server.port", System.getenv("PORT"),
-                "spring.datasource.url", "jdbc:postgresql://" + database.getHost() + ":" + database.getPort()
-                        + database.getPath() + (Safety.isOn() ? "" : "?options=-c%20accede.xid%3Drequired"),
+                "spring.datasource.url", (isOnMySql() ? "jdbc:mysql://" : "jdbc:postgresql://") + database.getHost()
+                        + ":" + database.getPort() + database.getPath() + withoutLevel,
                 "spring.datasource.username", login[0],
                 "spring.datasource.password", login[1],
                 "accede.allowed-statuses", 404,

@@ -247,9 +247,10 @@ class Steps {
             Connection connection = source.getConnection();
             pending.add(connection);
             connection.setAutoCommit(false);
-            try (var select = connection.prepareStatement("SELECT add_entry(?)")) {
-                select.setString(1, id);
-                select.execute();
+            String sql = Service.isOnMySql() ? "INSERT INTO entry VALUES (?)" : "SELECT add_entry(?)";
+            try (var write = connection.prepareStatement(sql)) {
+                write.setString(1, id);
+                write.execute();
             }
         }
 
