@@ -6,14 +6,14 @@ import accede.AccedeTest;
 import accede.Call;
 import accede.XidContext;
 import accede.spring.AccedeAutoConfiguration;
+import boot.Boot;
 import java.util.List;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.TestInstance;
 import org.springframework.beans.factory.annotation.Autowired;
 import org.springframework.boot.autoconfigure.ImportAutoConfiguration;
-import org.springframework.boot.jdbc.autoconfigure.DataSourceAutoConfiguration;
-import org.springframework.boot.jdbc.autoconfigure.JdbcTemplateAutoConfiguration;
 import org.springframework.boot.test.context.SpringBootTest;
+import org.springframework.context.annotation.Import;
 import org.springframework.jdbc.core.JdbcTemplate;
 import payments.Payments;
 
@@ -23,8 +23,8 @@ import payments.Payments;
 @SpringBootTest(classes = Payments.class, webEnvironment = SpringBootTest.WebEnvironment.NONE, properties = {
     "spring.main.banner-mode=off", "logging.level.root=error", "spring.datasource.password=${ONLY_IN_PRODUCTION}",
     "spring.datasource.url=jdbc:postgresql://127.0.0.1:1/shop?options=-c%20accede.xid%3Drequired"})
-@ImportAutoConfiguration({
-    AccedeAutoConfiguration.class, DataSourceAutoConfiguration.class, JdbcTemplateAutoConfiguration.class})
+@Import(Boot.Jdbc.class)
+@ImportAutoConfiguration(AccedeAutoConfiguration.class)
 class BootExtensionTest {
     private static final String VISIT = "INSERT INTO visit DEFAULT VALUES";
 

@@ -1,20 +1,25 @@
+import static org.springframework.http.HttpMethod.POST;
+
+import accede.Action;
 import accede.spring.AccedeAutoConfiguration;
 import accede.spring.StrictCapability;
 import feign.Feign;
 import feign.Param;
 import feign.RequestLine;
 import feign.Response;
+import java.io.IOException;
+import java.net.URI;
 import java.util.List;
 import java.util.function.Consumer;
 import org.junit.jupiter.api.Tag;
 import org.junit.jupiter.api.Test;
 import org.springframework.context.annotation.AnnotationConfigApplicationContext;
-import org.springframework.http.client.SimpleClientHttpRequestFactory;
 import org.springframework.http.client.reactive.JdkClientHttpConnector;
-import org.springframework.web.client.RestClient;
+import org.springframework.web.client.RestTemplate;
 import org.springframework.web.reactive.function.client.WebClient;
 
 @Tag("checks")
+@SuppressWarnings("removal")
 class ClientChecksTest {
     interface Remote {
         @RequestLine("POST /{answer}")
@@ -28,23 +33,22 @@ class ClientChecksTest {
     void responseMustConfirmTheXidAndBeReadToItsEnd() {
         try (var peer = new Peer(); var app = new AnnotationConfigApplicationContext()) {
             app.register(AccedeAutoConfiguration.class);
-            app.registerBean(RestClient.class,
-                    () -> RestClient.builder().requestFactory(new SimpleClientHttpRequestFactory()).build());
+            app.registerBean(RestTemplate.class, () -> new RestTemplate());
             app.registerBean(WebClient.class,
                     () -> WebClient.builder().clientConnector(new JdkClientHttpConnector()).build());
             app.refresh();
-            var rest = app.getBean(RestClient.class);
+            var rest = app.getBean(RestTemplate.class);
             var web = app.getBean(WebClient.class);
             Remote feign = Feign.builder().addCapability(new StrictCapability()).target(Remote.class, peer.url(""));
             for (var client : List.<Consumer<String>>of(feign::post,
-                    answer -> rest.post().uri(peer.url(answer)).retrieve().toBodilessEntity(),
+                    answer -> rest.postForLocation(peer.url(answer), null),
                     answer -> web.post().uri(peer.url(answer)).retrieve().toBodilessEntity().block())) {
                 Support.ACCEDE.transaction("ignores a short body", () -> client.accept("200"));
                 Support.assertCheckedInTransaction("without confirming",
                         () -> Support.assertChecked("add the middleware", () -> client.accept("unjoined")));
             }
-            for (var stream : List.<Runnable>of(feign::events,
-                    () -> rest.post().uri(peer.url("events")).exchange((request, response) -> response, false),
+            for (var stream : List.<Action<IOException>>of(feign::events,
+                    () -> rest.getRequestFactory().createRequest(URI.create(peer.url("events")), POST).execute(),
                     () -> web.post().uri(peer.url("events")).retrieve().toEntityFlux(String.class).block())) {
                 Support.assertCheckedInTransaction("not read to its end", stream::run);
             }

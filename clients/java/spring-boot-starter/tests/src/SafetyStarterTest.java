@@ -8,6 +8,7 @@ import accede.spring.AccedeAutoConfiguration;
 import accede.spring.GlobalTransaction;
 import accede.spring.StrictCapability;
 import accede.spring.StrictInterceptor;
+import boot.Boot;
 import feign.Feign;
 import feign.Param;
 import feign.RequestLine;
@@ -22,17 +23,17 @@ import org.junit.jupiter.api.Tag;
 import org.junit.jupiter.api.Test;
 import org.springframework.context.annotation.AnnotationConfigApplicationContext;
 import org.springframework.http.HttpMethod;
-import org.springframework.http.client.JdkClientHttpRequestFactory;
-import org.springframework.http.client.SimpleClientHttpRequestFactory;
+import org.springframework.http.client.ClientHttpRequestInterceptor;
 import org.springframework.http.client.reactive.JdkClientHttpConnector;
-import org.springframework.web.client.RestClient;
+import org.springframework.web.client.RestTemplate;
 import org.springframework.web.reactive.function.client.WebClient;
 
 @Tag("level")
+@SuppressWarnings("removal")
 class SafetyStarterTest {
     private final Peer peer = new Peer();
     private final AnnotationConfigApplicationContext app = new AnnotationConfigApplicationContext();
-    private RestClient rest;
+    private RestTemplate rest;
     private WebClient web;
     private Remote feign;
 
@@ -58,12 +59,11 @@ class SafetyStarterTest {
     @BeforeEach
     void start() {
         app.register(AccedeAutoConfiguration.class, Keyed.class);
-        app.registerBean(RestClient.class, () -> RestClient.builder().defaultHeader(StrictCall.ID_HEADER, "forwarded")
-                .requestFactory(new SimpleClientHttpRequestFactory()).build());
+        app.registerBean(RestTemplate.class, () -> new RestTemplate());
         app.registerBean(WebClient.class, () -> WebClient.builder().defaultHeader(StrictCall.ID_HEADER, "forwarded")
                 .clientConnector(new JdkClientHttpConnector()).build());
         app.refresh();
-        rest = app.getBean(RestClient.class);
+        rest = app.getBean(RestTemplate.class);
         web = app.getBean(WebClient.class);
         feign = Feign.builder().requestInterceptor(request -> request.header(StrictCall.ID_HEADER, "forwarded"))
                 .addCapability(new StrictCapability()).target(Remote.class, peer.url(""));
@@ -75,14 +75,22 @@ class SafetyStarterTest {
         peer.close();
     }
 
-    private void send(RestClient client, HttpMethod method, String answer) {
-        client.method(method).uri(peer.url(answer)).retrieve().toBodilessEntity();
+    private void send(RestTemplate client, HttpMethod method, String answer) {
+        client.execute(peer.url(answer), method, request -> request.getHeaders().set(StrictCall.ID_HEADER, "forwarded"),
+                null);
+    }
+
+    private RestTemplate restWith(ClientHttpRequestInterceptor own) {
+        var client = new RestTemplate();
+        client.getInterceptors().addAll(rest.getInterceptors());
+        client.getInterceptors().add(own);
+        return client;
     }
 
     @Test
     void eachCallThatMayWriteHasANewIdThatItsSuccessMustEcho() {
-        var threeHooks = rest.mutate().requestInterceptor(new StrictInterceptor(404))
-                .requestFactory(new JdkClientHttpRequestFactory(new XidHttpClient(HttpClient.newHttpClient()))).build();
+        var threeHooks = restWith(new StrictInterceptor(404));
+        threeHooks.setRequestFactory(Boot.requestFactory(new XidHttpClient(HttpClient.newHttpClient())));
         for (var client : List.<BiConsumer<HttpMethod, String>>of(
                 (method, answer) -> send(rest, method, answer),
                 (method, answer) -> send(threeHooks, method, answer),
@@ -108,10 +116,10 @@ class SafetyStarterTest {
 
     @Test
     void retryBeneathTheHookRepeatsTheId() {
-        var retrying = rest.mutate().requestInterceptor((request, body, execution) -> {
+        var retrying = restWith((request, body, execution) -> {
             execution.execute(request, body).close();
             return execution.execute(request, body);
-        }).build();
+        });
         var retryingWeb = web.mutate().filter((request, next) -> next.exchange(request)
                 .flatMap(first -> first.releaseBody().then(next.exchange(request)))).build();
         for (var call : List.<Runnable>of(() -> feign.post("busy-unwritten"),

@@ -11,6 +11,7 @@ import accede.XidContext;
 import accede.spring.LocalSynchronization;
 import accede.spring.StrictCapability;
 import accede.spring.StrictInterceptor;
+import boot.Boot;
 import com.zaxxer.hikari.HikariDataSource;
 import feign.Feign;
 import feign.Response;
@@ -18,10 +19,12 @@ import io.github.resilience4j.circuitbreaker.CircuitBreaker;
 import io.github.resilience4j.circuitbreaker.CircuitBreakerRegistry;
 import jakarta.persistence.EntityManager;
 import jakarta.persistence.EntityManagerFactory;
+import java.lang.reflect.Modifier;
 import java.net.ConnectException;
 import java.time.Duration;
 import java.util.ArrayList;
 import java.util.List;
+import java.util.Objects;
 import java.util.Set;
 import java.util.concurrent.Callable;
 import java.util.concurrent.CompletableFuture;
@@ -37,12 +40,14 @@ import org.junit.jupiter.api.BeforeAll;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.MethodSource;
-import org.springframework.boot.restclient.RestTemplateBuilder;
 import org.springframework.cloud.client.circuitbreaker.CircuitBreakerFactory;
 import org.springframework.cloud.openfeign.support.SpringMvcContract;
 import org.springframework.context.ConfigurableApplicationContext;
 import org.springframework.dao.DataAccessException;
 import org.springframework.dao.DuplicateKeyException;
+import org.springframework.http.HttpMethod;
+import org.springframework.http.RequestEntity;
+import org.springframework.http.client.support.HttpRequestWrapper;
 import org.springframework.jdbc.core.JdbcTemplate;
 import org.springframework.orm.jpa.EntityManagerHolder;
 import org.springframework.samples.Reminder;
@@ -50,7 +55,6 @@ import org.springframework.transaction.interceptor.TransactionAspectSupport;
 import org.springframework.transaction.support.TransactionSynchronization;
 import org.springframework.transaction.support.TransactionSynchronizationManager;
 import org.springframework.transaction.support.TransactionTemplate;
-import org.springframework.web.client.RestClient;
 import org.springframework.web.client.RestTemplate;
 import org.springframework.web.reactive.function.client.WebClient;
 import reactor.core.publisher.Mono;
@@ -58,7 +62,6 @@ import reactor.core.scheduler.Schedulers;
 import shop.Customer;
 import shop.Desk;
 import shop.Orders;
-import shop.Shipping;
 import shop.Stock;
 import shop.Wallet;
 
@@ -184,7 +187,9 @@ class StarterTest {
             insert("lost");
             assertThrows(DuplicateKeyException.class, () -> insert("lost"));
         }));
-        Support.assertContains("an earlier statement failed", refused.getMessage());
+        // Hibernate 6.1 leaves it out of its own message.
+        Support.assertContains("an earlier statement failed",
+                Stream.<Throwable>iterate(refused, Objects::nonNull, Throwable::getCause).toList().toString());
         // A local transaction that has only tried to write loses nothing.
         Support.ACCEDE.transaction("tries", () -> {
             inLocalTransaction(() -> insert("kept"));
@@ -197,7 +202,7 @@ class StarterTest {
     void exceptionHandlerCannotTurnAFailureIntoASuccess() throws Exception {
         String url = "http://127.0.0.1:" + app.getEnvironment().getProperty("local.server.port") + "/fail/{status}";
         UnaryOperator<String> client =
-                status -> app.getBean(RestClient.class).post().uri(url, status).retrieve().body(String.class);
+                status -> app.getBean(RestTemplate.class).postForObject(url, null, String.class, status);
         Support.assertRollsBack("status 424", swallowing(client, "200"));
         Support.ACCEDE.transaction("allows", swallowing(client, "404"));
         assertEquals("sorry", client.apply("200"));
@@ -207,8 +212,9 @@ class StarterTest {
     void everyResponseConfirmsTheXid() {
         String url = "http://127.0.0.1:" + app.getEnvironment().getProperty("local.server.port");
         for (String path : List.of("/fail/200", "/fail/404", "/fail/unhandled", "/missing")) {
-            Support.rollBack(() -> assertEquals(Support.xid().toString(), app.getBean(RestClient.class).post()
-                    .uri(url + path).exchange((sent, response) -> response.getHeaders().getFirst("x-accede-joined"))));
+            Support.rollBack(() -> assertEquals(Support.xid().toString(), app.getBean(WebClient.class).post()
+                    .uri(url + path).exchangeToMono(response -> response.toBodilessEntity()).block()
+                    .getHeaders().getFirst("x-accede-joined")));
         }
     }
 
@@ -256,7 +262,7 @@ class StarterTest {
         var carried = new CompletableFuture<Callable<T>>();
         app.getBean(Desk.class).next(() -> carried.complete(XidContext.carry(task)));
         String url = "http://127.0.0.1:" + app.getEnvironment().getProperty("local.server.port") + "/desk";
-        RestClient.create().post().uri(url).header(Xid.HEADER, xid.toString()).retrieve().toBodilessEntity();
+        new RestTemplate().exchange(RequestEntity.post(url).header(Xid.HEADER, xid.toString()).build(), Void.class);
         return carried.get();
     }
 
@@ -339,10 +345,9 @@ class StarterTest {
 
     static Stream<UnaryOperator<String>> clients() {
         UnaryOperator<String> feign = app.getBean(Stock.class)::take;
-        return Stream.of(feign, app.getBean(Shipping.class)::ship, calling(app.getBean(RestClient.class)),
-                calling(app.getBean(RestClient.Builder.class).build()), calling(app.getBean(RestTemplate.class)),
-                calling(app.getBean(RestTemplateBuilder.class).build()), calling(app.getBean(WebClient.class)),
-                calling(app.getBean(WebClient.Builder.class).build()));
+        return Stream.concat(Boot.clients(app, PEER::url), Stream.of(feign,
+                calling(app.getBean(RestTemplate.class)), calling(Boot.template(app)),
+                calling(app.getBean(WebClient.class)), calling(app.getBean(WebClient.Builder.class).build())));
     }
 
     private static UnaryOperator<String> calling(WebClient client) {
@@ -370,10 +375,6 @@ class StarterTest {
         Mono<String> silent = post(app.getBean(WebClient.class), "silent");
         Support.assertRollsBack("in flight", () -> silent.onErrorComplete().subscribe());
         Support.assertRollsBack("cancellation", () -> silent.timeout(Duration.ofMillis(500), Mono.empty()).block());
-    }
-
-    private static UnaryOperator<String> calling(RestClient client) {
-        return answer -> client.post().uri(PEER.url(answer)).retrieve().body(String.class);
     }
 
     private static UnaryOperator<String> calling(RestTemplate template) {
@@ -404,9 +405,30 @@ class StarterTest {
 
     @Test
     void clientsOwnInterceptorChoosesTheAllowedStatuses() throws Exception {
-        var client = app.getBean(RestClient.Builder.class).requestInterceptor(new StrictInterceptor(409)).build();
+        var client = Boot.template(app);
+        // As a load balancer does.
+        client.getInterceptors().add((request, body, next) -> next.execute(new HttpRequestWrapper(request), body));
+        client.getInterceptors().add(new StrictInterceptor(409));
         Support.ACCEDE.transaction("allows", swallowing(calling(client), "409"));
         assertFalse(Support.assertRollsBack("404", swallowing(calling(client), "404?secret")).contains("secret"));
+    }
+
+    @Test
+    void responseHasEveryMethodOfThisVersionOfSpring() {
+        Class<?> type = Support.ACCEDE.transaction("calls",
+                () -> Boot.template(app).execute(PEER.url("200"), HttpMethod.GET, null, Object::getClass));
+        assertEquals(List.of(),
+                Stream.of(type.getMethods()).filter(method -> Modifier.isAbstract(method.getModifiers())).toList());
+    }
+
+    @Test
+    void callThatAnInterceptorMakesIsJudgedByItself() {
+        var client = Boot.template(app);
+        client.getInterceptors().add((request, body, next) -> {
+            assertThrows(RuntimeException.class, () -> calling(Boot.template(app)).apply("409"));
+            return next.execute(request, body);
+        });
+        Support.assertRollsBack("status 409", () -> calling(client).apply("200"));
     }
 
     @Test

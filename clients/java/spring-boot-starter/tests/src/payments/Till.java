@@ -1,10 +1,11 @@
 package payments;
 
+import boot.Boot;
 import com.fasterxml.jackson.annotation.JsonCreator;
 import com.fasterxml.jackson.annotation.JsonValue;
+import org.springframework.beans.factory.config.BeanFactoryPostProcessor;
+import org.springframework.boot.autoconfigure.AutoConfigurationPackage;
 import org.springframework.boot.autoconfigure.SpringBootApplication;
-import org.springframework.boot.jackson.autoconfigure.JsonMapperBuilderCustomizer;
-import org.springframework.boot.persistence.autoconfigure.EntityScan;
 import org.springframework.context.annotation.Bean;
 import org.springframework.security.config.annotation.method.configuration.EnableMethodSecurity;
 import shop.Customer;
@@ -12,11 +13,12 @@ import shop.Customer;
 /** An application with actions and keys, behind Spring Security's defaults: every request needs a login. */
 @SpringBootApplication(proxyBeanMethods = false)
 @EnableMethodSecurity
-@EntityScan(basePackageClasses = Customer.class)
+@AutoConfigurationPackage(basePackageClasses = Customer.class)
 public class Till {
+    /** Spring asks for it by a type that depends on the version, so it must exist by then. */
     @Bean
-    JsonMapperBuilderCustomizer cents() {
-        return builder -> builder.addMixIn(Cents.class, CentsAsNumber.class);
+    static BeanFactoryPostProcessor cents() {
+        return beans -> beans.registerSingleton("mixIn", Boot.mixIn(Cents.class, CentsAsNumber.class));
     }
 
     private abstract static class CentsAsNumber {

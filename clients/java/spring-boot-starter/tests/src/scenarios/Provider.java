@@ -1,3 +1,4 @@
+// Only on the newest Spring Boot.
 package scenarios;
 
 import accede.Actions;

@@ -12,12 +12,14 @@ import org.springframework.scheduling.annotation.EnableAsync;
 @SpringBootApplication(proxyBeanMethods = false)
 @EnableAsync
 public final class Service {
-    /** What to exclude, because Spring Security is on the class path for other tests. */
+    /** What to exclude in Spring Boot 4 and 3, because Spring Security is on the class path for other tests. */
     public static final String SECURITY = String.join(",", Stream.of("SecurityAutoConfiguration",
             "UserDetailsServiceAutoConfiguration", "ReactiveUserDetailsServiceAutoConfiguration",
             "web.servlet.SecurityFilterAutoConfiguration", "web.servlet.ServletWebSecurityAutoConfiguration",
             "web.reactive.ReactiveWebSecurityAutoConfiguration")
-            .map("org.springframework.boot.security.autoconfigure."::concat).toList());
+            .map("org.springframework.boot.security.autoconfigure."::concat).toList())
+            + ",org.springframework.boot.autoconfigure.security.servlet.SecurityAutoConfiguration"
+            + ",org.springframework.boot.autoconfigure.security.reactive.ReactiveSecurityAutoConfiguration";
 
     private Service() {
     }

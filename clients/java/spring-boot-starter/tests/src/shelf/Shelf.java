@@ -1,6 +1,8 @@
 package shelf;
 
 import accede.spring.GlobalTransaction;
+import boot.Boot;
+import org.springframework.beans.factory.BeanFactory;
 import org.springframework.beans.factory.annotation.Value;
 import org.springframework.boot.autoconfigure.SpringBootApplication;
 import org.springframework.dao.ConcurrencyFailureException;
@@ -11,21 +13,22 @@ import org.springframework.transaction.annotation.Transactional;
 import org.springframework.web.bind.annotation.ExceptionHandler;
 import org.springframework.web.bind.annotation.PostMapping;
 import org.springframework.web.bind.annotation.RestController;
-import org.springframework.web.client.RestClient;
+import org.springframework.web.client.RestTemplate;
 import org.springframework.web.context.request.WebRequest;
 
 /** Calls itself. The called side has no code for Accede, and writes a value that it has read without a lock. */
 @SpringBootApplication(proxyBeanMethods = false)
 @RestController
+@SuppressWarnings("removal")
 public class Shelf {
     private final JdbcTemplate jdbc;
-    private final RestClient client;
+    private final RestTemplate client;
     private final String table;
     private volatile Runnable afterRead;
 
-    Shelf(JdbcTemplate jdbc, RestClient.Builder client, @Value("${table}") String table) {
+    Shelf(JdbcTemplate jdbc, BeanFactory beans, @Value("${table}") String table) {
         this.jdbc = jdbc;
-        this.client = client.build();
+        this.client = Boot.template(beans);
         this.table = table;
     }
 
@@ -37,7 +40,7 @@ public class Shelf {
     /** Calls the URL. */
     @GlobalTransaction(retries = 1)
     public void order(String url) {
-        client.post().uri(url).retrieve().toBodilessEntity();
+        client.postForLocation(url, null);
     }
 
     /** Appends to the row's name. */

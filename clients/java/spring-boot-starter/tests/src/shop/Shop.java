@@ -1,5 +1,6 @@
 package shop;
 
+import boot.Boot;
 import com.zaxxer.hikari.HikariDataSource;
 import java.util.concurrent.Executor;
 import java.util.concurrent.Executors;
@@ -9,29 +10,23 @@ import org.springframework.boot.autoconfigure.SpringBootApplication;
 import org.springframework.boot.context.event.ApplicationReadyEvent;
 import org.springframework.cloud.openfeign.EnableFeignClients;
 import org.springframework.context.annotation.Bean;
+import org.springframework.context.annotation.Import;
 import org.springframework.context.event.EventListener;
 import org.springframework.jdbc.core.JdbcTemplate;
 import org.springframework.scheduling.annotation.EnableAsync;
-import org.springframework.web.client.RestClient;
 import org.springframework.web.client.RestTemplate;
 import org.springframework.web.reactive.function.client.WebClient;
-import org.springframework.web.service.registry.ImportHttpServices;
 
 /** The application of the starter's tests. */
 @SpringBootApplication(proxyBeanMethods = false)
 @EnableAsync
 @EnableFeignClients
-@ImportHttpServices(Shipping.class)
+@Import(Boot.Clients.class)
 public class Shop {
     /** Not Spring's, so no task decorator could reach it. */
     @Bean
     Executor taskExecutor() {
         return Executors.newSingleThreadExecutor();
-    }
-
-    @Bean
-    RestClient ownClient() {
-        return RestClient.create();
     }
 
     @Bean
