@@ -227,6 +227,7 @@ area_packages() {
     for language in java go node python; do slow alone client_run "$language/test" --scenarios; done
     slow on_mysql client_run java/test --mysql-table
     slow on_mysql client_run java/spring-boot-starter/libraries/test
+    slow client_run java/test --old-spring
     slow client_run node/test --slow
     slow client_run python/test -m slow
     suite clients/rust:hooks

@@ -144,7 +144,7 @@ public final class AccedeAutoConfiguration {
     }
 
     @Configuration(proxyBeanMethods = false)
-    @ConditionalOnClass(name = "org.springframework.transaction.ConfigurableTransactionManager")
+    @ConditionalOnClass(name = "org.springframework.transaction.TransactionManager")
     static class Transactions {
         @Bean
         static TransactionManagers accedeTransactionManagers(Environment environment) {
@@ -210,7 +210,7 @@ public final class AccedeAutoConfiguration {
     }
 
     @Configuration(proxyBeanMethods = false)
-    @ConditionalOnClass(name = "org.springframework.web.client.RestClient")
+    @ConditionalOnClass(name = "org.springframework.web.client.RestTemplate")
     static class Rest {
         @Bean
         static RestClients accedeRestClients(Environment environment) {
