@@ -1,3 +1,4 @@
+import static org.junit.jupiter.api.Assertions.assertThrows;
 import static org.springframework.http.HttpMethod.POST;
 
 import accede.Action;
@@ -13,7 +14,9 @@ import java.util.List;
 import java.util.function.Consumer;
 import org.junit.jupiter.api.Tag;
 import org.junit.jupiter.api.Test;
+import org.springframework.beans.factory.InitializingBean;
 import org.springframework.context.annotation.AnnotationConfigApplicationContext;
+import org.springframework.http.client.ClientHttpRequestInterceptor;
 import org.springframework.http.client.reactive.JdkClientHttpConnector;
 import org.springframework.web.client.RestTemplate;
 import org.springframework.web.reactive.function.client.WebClient;
@@ -27,6 +30,22 @@ class ClientChecksTest {
 
         @RequestLine("POST /events")
         Response events();
+    }
+
+    @Test
+    void templateStaysStrictAfterAnotherBeanHasReplacedItsInterceptors() {
+        try (var peer = new Peer(); var app = new AnnotationConfigApplicationContext()) {
+            ClientHttpRequestInterceptor blocker = (request, body, execution) -> {
+                throw new IOException("blocked");
+            };
+            app.register(AccedeAutoConfiguration.class);
+            app.registerBean(RestTemplate.class, () -> new RestTemplate());
+            app.registerBean(InitializingBean.class,
+                    () -> () -> app.getBean(RestTemplate.class).setInterceptors(List.of(blocker)));
+            app.refresh();
+            Support.assertRollsBack("IOException", () -> assertThrows(RuntimeException.class,
+                    () -> app.getBean(RestTemplate.class).postForLocation(peer.url("200"), null)));
+        }
     }
 
     @Test

@@ -1,19 +1,26 @@
 package accede.spring;
 
 import java.util.ArrayList;
+import java.util.Collections;
 import java.util.List;
+import java.util.Set;
+import java.util.WeakHashMap;
+import org.springframework.beans.factory.SmartInitializingSingleton;
 import org.springframework.http.client.ClientHttpRequestInterceptor;
 import org.springframework.util.ClassUtils;
 import org.springframework.web.client.RestClient;
 import org.springframework.web.client.RestTemplate;
 
 /** Adds a {@link StrictInterceptor} to clients that are beans or come from Spring Boot's builders. */
-final class RestClients extends HttpClients {
+@SuppressWarnings("removal") // Services still use RestTemplate.
+final class RestClients extends HttpClients implements SmartInitializingSingleton {
     /** Spring 6.0 has only {@code RestTemplate}. */
     private static final boolean HAS_REST_CLIENT =
             ClassUtils.isPresent("org.springframework.web.client.RestClient", RestClients.class.getClassLoader());
 
     private final StrictInterceptor interceptor;
+    private final Set<RestTemplate> templates = Collections.synchronizedSet(Collections.newSetFromMap(
+            new WeakHashMap<>()));
 
     RestClients(AccedeProperties settings) {
         super("web.client.RestClientCustomizer", "restclient.RestClientCustomizer",
@@ -22,7 +29,6 @@ final class RestClients extends HttpClients {
     }
 
     @Override
-    @SuppressWarnings("removal") // Services still use RestTemplate.
     Object hook(Object client) {
         if (HAS_REST_CLIENT && client instanceof RestClient.Builder builder) {
             builder.requestInterceptors(this::addTo);
@@ -34,8 +40,27 @@ final class RestClients extends HttpClients {
             var interceptors = new ArrayList<>(template.getInterceptors());
             addTo(interceptors);
             template.setInterceptors(interceptors);
+            templates.add(template);
         }
         return client;
+    }
+
+    /**
+     * Another bean may have replaced a template's interceptors, or put one first that answers in the service's place,
+     * as Sentinel's does.
+     */
+    @Override
+    public void afterSingletonsInstantiated() {
+        for (RestTemplate template : new ArrayList<>(templates)) {
+            // Not setInterceptors, which would also sort the others.
+            List<ClientHttpRequestInterceptor> interceptors = template.getInterceptors();
+            if (interceptors.isEmpty()) {
+                hook(template);
+            } else if (!(interceptors.get(0) instanceof StrictInterceptor)) {
+                interceptors.remove(interceptor);
+                interceptors.add(0, interceptor);
+            }
+        }
     }
 
     private void addTo(List<ClientHttpRequestInterceptor> interceptors) {
