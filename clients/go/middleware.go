@@ -45,7 +45,8 @@ func StrictHandler(next http.Handler) http.Handler { return Middleware{Strict: t
 //
 // Under an XID, it holds the response until next has returned. It replaces a success by 424 if work is
 // still pending, a write was lost after the response was written, the transaction is rollback-only,
-// or next panics. An error response is kept, and gets the [RollBackOnlyHeader].
+// or next panics. The 424 of a request that is rollback-only keeps the handler's body. An error response
+// is kept, and gets the [RollBackOnlyHeader].
 //
 // After a write, a 5xx, 408, 429 or panic rolls the transaction back before the response leaves. With
 // ACCEDE_SAFETY=1, so does any other error status. It becomes 424 unless the coordinator confirms that.

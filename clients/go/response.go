@@ -4,7 +4,6 @@ import (
 	"bufio"
 	"context"
 	"fmt"
-	"io"
 	"log/slog"
 	"maps"
 	"net"
@@ -29,6 +28,8 @@ type heldResponse struct {
 	header http.Header // as they were when the status was written
 	status int         // zero until it is written
 	body   []byte
+	// isBroken is set if the handler has failed after it began its response, so that the body may be incomplete.
+	isBroken bool
 
 	released bool
 	unsent   int64    // after the release: what is left of a declared Content-Length, or zero
@@ -58,6 +59,7 @@ func (h *heldResponse) WriteHeader(status int) {
 	case h.status != 0:
 		// net/http would ignore this, but it is how a handler or a recovery reports a late error.
 		if status >= http.StatusBadRequest && h.status < http.StatusBadRequest {
+			h.isBroken = true
 			h.scope.Lose(nil, fmt.Sprintf("the handler failed with status %d after it had written its response", status))
 		}
 	case status < http.StatusOK && status != http.StatusSwitchingProtocols:
@@ -186,9 +188,17 @@ func (h *heldResponse) judge(header http.Header, streaming bool) bool {
 	}
 	h.mark(header, h.status >= http.StatusBadRequest, verdict != nil)
 	if mustReplace {
-		h.refuse(verdict)
+		h.refuse(verdict, !streaming && h.bodyMayExplain())
 	}
 	return !mustReplace
+}
+
+// bodyMayExplain reports whether the handler could know of the failure. After work that was lost or
+// left pending, its body only claims a success.
+func (h *heldResponse) bodyMayExplain() bool {
+	hasCaughtConflict := h.scope.HasConflict.Load() && h.scope.RollBackReason() == ""
+	isAware := h.status >= http.StatusBadRequest || h.scope.IsRollBackOnly() || hasCaughtConflict
+	return isAware && !h.isBroken && len(h.body) > 0
 }
 
 // isFault reports whether transports commonly retry after the status.
@@ -204,18 +214,27 @@ func (h *heldResponse) mark(header http.Header, isError, isRollBackOnly bool) {
 	}
 }
 
-func (h *heldResponse) refuse(cause error) {
+func (h *heldResponse) refuse(cause error, keepsBody bool) {
 	slog.WarnContext(h.request.Context(), "accede: responding with 424", "xid", h.scope.Hex(), "error", cause)
+	body := h.body
 	h.refusal, h.body = cause, nil
-	text := cause.Error() + "\n"
 	h.setHeaders(h.before)
-	h.Header().Set("Content-Type", "text/plain; charset=utf-8")
+	if keepsBody {
+		for _, name := range []string{"Content-Type", "Content-Encoding"} {
+			if values, isSet := h.header[name]; isSet {
+				h.Header()[name] = values
+			}
+		}
+	} else {
+		body = []byte(cause.Error() + "\n")
+		h.Header().Set("Content-Type", "text/plain; charset=utf-8")
+	}
 	h.mark(h.Header(), true, true)
 	h.Header().Set("X-Content-Type-Options", "nosniff")
 	// Complete and flushed, because the handler may go on, or a panic may close the connection.
-	h.Header().Set("Content-Length", strconv.Itoa(len(text)))
+	h.Header().Set("Content-Length", strconv.Itoa(len(body)))
 	h.outer.WriteHeader(http.StatusFailedDependency)
-	_, _ = io.WriteString(h.outer, text)
+	_, _ = h.outer.Write(body)
 	_ = http.NewResponseController(h.outer).Flush()
 	h.cancel(cause)
 }
@@ -228,6 +247,7 @@ func (h *heldResponse) setHeaders(headers http.Header) {
 // end is called when the handler has returned, or while it panics.
 func (h *heldResponse) end(returned bool) {
 	if !returned {
+		h.isBroken = true
 		h.before.Set("Connection", "close")
 		if h.status != 0 || h.released {
 			h.scope.Lose(nil, "the handler panicked after it had written its response")
@@ -235,7 +255,7 @@ func (h *heldResponse) end(returned bool) {
 		if h.status < http.StatusBadRequest && !h.released {
 			h.released = true
 			if mustReplace, verdict := concludeFailure(h.scope, panicFailure, false); mustReplace || h.status != 0 {
-				h.refuse(verdict)
+				h.refuse(verdict, false)
 			} else {
 				// There is no success to take back, so the server or a recovery responds as usual.
 				h.mark(h.Header(), true, verdict != nil || !h.scope.MayBeRepeated())

@@ -103,6 +103,47 @@ func TestReplacementKeepsOnlyTheHeadersOfOuterMiddleware(t *testing.T) {
 	equal(t, got.Header.Get("Request-Id")+got.Header.Get("Set-Cookie"), "7")
 }
 
+func TestReplacementKeepsTheBodyOfARollbackOnlyHandler(t *testing.T) {
+	const soldOut = `{"msg": "tea is sold out"}`
+	decline := http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		accede.RollBackOnly(r.Context(), "asked")
+		w.Header().Set("Content-Type", "application/json")
+		w.Header().Set("Set-Cookie", "paid=1")
+		w.Header().Set("Cache-Control", "max-age=60")
+		io.WriteString(w, soldOut)
+	})
+	compress := middleware.Compress(1)
+	for name, handler := range map[string]http.Handler{
+		"no compression":    accede.Handler(decline),
+		"compression first": compress(accede.Handler(decline)),
+		"compression last":  accede.Handler(compress(decline)),
+	} {
+		t.Run(name, func(t *testing.T) {
+			got := replaced(t, handler, "")
+			equal(t, got.text, soldOut)
+			equal(t, got.Header.Get("Content-Type"), "application/json")
+			equal(t, got.Header.Get(accede.RollBackOnlyHeader), "1")
+			equal(t, got.Header.Get("Set-Cookie")+got.Header.Get("Cache-Control"), "")
+		})
+	}
+}
+
+func TestReplacementHasTheReasonUnlessTheBodyIsComplete(t *testing.T) {
+	for name, respond := range map[string]func(http.ResponseWriter){
+		"empty":  func(http.ResponseWriter) {},
+		"stream": func(w http.ResponseWriter) { io.WriteString(w, "half"); io.WriteString(w, overTheLimit) },
+		"error":  func(w http.ResponseWriter) { io.WriteString(w, "half"); w.WriteHeader(http.StatusInternalServerError) },
+		"panic":  func(w http.ResponseWriter) { io.WriteString(w, "half"); panic(http.ErrAbortHandler) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			replaced(t, accede.Handler(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+				accede.RollBackOnly(r.Context(), "asked")
+				respond(w)
+			})), "must roll back: asked")
+		})
+	}
+}
+
 func TestRequestWithoutAnXIDIsNotHeld(t *testing.T) {
 	recorder := httptest.NewRecorder()
 	accede.Middleware{LocalByDefault: true}.Handler(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
@@ -222,10 +263,15 @@ func TestFrameworksCannotReportAFalseSuccess(t *testing.T) {
 		equal(t, got.text, "done")
 	}
 	for _, handler := range frameworks(func(ctx context.Context) { accede.RollBackOnly(ctx, "asked") }) {
-		replaced(t, handler, "asked")
+		equal(t, replaced(t, handler, "").text, "done")
 	}
-	for _, handler := range frameworks(func(context.Context) { panic(http.ErrAbortHandler) }) {
-		replaced(t, handler, "panicked")
+	for name, handler := range frameworks(func(context.Context) { panic(http.ErrAbortHandler) }) {
+		if name == "gin" {
+			// Its recovery is inside the middleware, which sees only the call of RollBackOnly.
+			replaced(t, handler, "done")
+		} else {
+			replaced(t, handler, "panicked")
+		}
 	}
 }
 
