@@ -75,6 +75,24 @@ for (const [order, layers] of Object.entries(ORDERS)) {
     assert.deepEqual(await emails(order), [`${order} slow`]);
   });
 
+  test(`Express, ${order}: a 424 keeps the body of a rollback-only handler`, async (t) => {
+    const app = newApp(...layers()).all("/", (_, response) => {
+      rollBackOnly("asked");
+      response.cookie("a", "b").set("cache-control", "max-age=60").json({ msg: "thé is sold out" });
+    });
+    const url = await serve(t, app);
+    const attempt = transaction("test", async () => {
+      const response = await instrumentFetch({ strict: true })(url, { method: "POST" });
+      const { status, headers } = response;
+      assert.deepEqual(await response.json(), { msg: "thé is sold out" });
+      assert.deepEqual([status, headers.get("set-cookie"), headers.get("etag")], [424, null, null]);
+      assert.match(headers.get("content-type"), /^application\/json/);
+      assert.match(headers.get("cache-control"), /^no-store/);
+    });
+    await assert.rejects(attempt, { name: "RolledBackError", detail: /status 424/ });
+    assert.equal((await fetch(url, { ...inXid, method: "HEAD" })).status, 424);
+  });
+
   test(`Express, ${order}: piped bodies of any size arrive`, async (t) => {
     const app = newApp(...layers()).get("/:bytes", (request, response) => {
       Readable.from(chunks(Number(request.params.bytes))).pipe(response.type("text"));
@@ -156,6 +174,24 @@ test("a held response looks sent to the application, and arrives as it was writt
     [202, "Taken", ["a=1", "b=2"], "abc"],
   );
   await finished;
+});
+
+test("a 424 has the reason unless the handler has completed a body", async (t) => {
+  const responders = {
+    "/chunks": (response) => {
+      response.write(new Uint8Array([97]));
+      response.end("62", "hex", () => {});
+    },
+    "/empty": (response) => response.end(() => {}),
+    "/stream": (response) => response.write("x".repeat(MIB + 1)),
+  };
+  const url = await serveJoined(t, (request, response) => {
+    rollBackOnly("asked");
+    responders[request.url](response);
+  });
+  assert.equal(await ask(`${url}/chunks`), "424 ab");
+  assert.match(await ask(`${url}/empty`), /^424 .*must roll back: asked/);
+  assert.match(await ask(`${url}/stream`), /^424 .*must roll back: asked/);
 });
 
 test("an error status is kept, and a request without an XID is not held", async (t) => {

@@ -8,6 +8,7 @@ import { isEventStream, MAX_BUFFERED_BYTES, ROLLBACK_ONLY_HEADER } from "./heade
 import type { Ending, JoinedRequest, Objection } from "./joined-request.js";
 
 const FAILED_DEPENDENCY = 424;
+const BODY_HEADERS = ["content-type", "content-encoding"];
 
 type Method = (...args: unknown[]) => unknown;
 type Output = "writeHead" | "flushHeaders" | "write" | "end";
@@ -158,8 +159,7 @@ export class BufferedResponse {
       }
       applyHead(response, args);
     }
-    const isData = name === "write" || (name === "end" && args[0] && typeof args[0] !== "function");
-    if (isData) this.#bytes += byteLength(args);
+    if (isData(name, args)) this.#bytes += byteLength(args);
     this.#head ??= { statusCode: response.statusCode, statusMessage: response.statusMessage };
     this.#scope.work.seal();
     if (name === "end" && typeof args.at(-1) === "function") this.#scope.work.noteWaitForResponse();
@@ -225,29 +225,39 @@ export class BufferedResponse {
   #refuse(objection: Objection): void {
     const response = this.#response;
     this.#phase = "passing";
+    if (!this.#isReleased) this.#sendRefusal(objection);
     for (const [, args] of this.#buffer.splice(0)) drop(args);
-    if (!this.#isReleased) this.#sendRefusal(this.#request.refusalOf(objection));
     this.#phase = "refused";
     // The status has gone out, so all that is left is to keep the body from looking complete.
     if (this.#isReleased) this.#abort();
     if (this.#bytes > MAX_BUFFERED_BYTES) response.emit("drain");
   }
 
-  #sendRefusal(text: string): void {
+  #sendRefusal(objection: Objection): void {
     const response = this.#response;
+    const text = this.#request.refusalOf(objection);
+    let body = Buffer.from(text);
+    let bodyHeaders: OutgoingHttpHeaders = { "content-type": "text/plain; charset=utf-8" };
+    if (objection.keepsBody && this.#hasEnded && this.#bytes > 0) {
+      warn(`${this.#request.name} responds with 424, because ${text}`);
+      const data = this.#buffer.filter(([name, args]) => isData(name, args));
+      body = Buffer.concat(data.map(([, args]) => bytesOf(args)));
+      const own = Object.entries(response.getHeaders());
+      bodyHeaders = Object.fromEntries(own.filter(([name]) => BODY_HEADERS.includes(name)));
+    }
     for (const name of response.getHeaderNames()) response.removeHeader(name);
     response.statusMessage = "";
     this.#next.writeHead(FAILED_DEPENDENCY, {
       ...this.#earlierHeaders,
       ...this.#request.headers,
       [ROLLBACK_ONLY_HEADER]: "1",
-      "content-type": "text/plain; charset=utf-8",
-      "content-length": Buffer.byteLength(text),
+      ...bodyHeaders,
+      "content-length": body.length,
       // After an error, Express destroys the socket without waiting for a compressor.
       "cache-control": "no-store, no-transform",
       ...(response.req.httpVersionMajor === 1 && { connection: "close" }),
     });
-    this.#next.end(text);
+    this.#next.end(body);
   }
 }
 
@@ -275,9 +285,20 @@ function applyHead(response: ServerResponse, [status, ...rest]: unknown[]): void
   }
 }
 
+function isData(name: Output, [chunk]: unknown[]): boolean {
+  return name === "write" || (name === "end" && Boolean(chunk) && typeof chunk !== "function");
+}
+
+function encodingOf(argument: unknown): BufferEncoding | undefined {
+  return typeof argument === "string" ? (argument as BufferEncoding) : undefined;
+}
+
 function byteLength([chunk, encoding]: unknown[]): number {
-  const given = typeof encoding === "string" ? (encoding as BufferEncoding) : undefined;
-  return Buffer.byteLength(chunk as string, given);
+  return Buffer.byteLength(chunk as string, encodingOf(encoding));
+}
+
+function bytesOf([chunk, encoding]: unknown[]): Uint8Array {
+  return chunk instanceof Uint8Array ? chunk : Buffer.from(chunk as string, encodingOf(encoding));
 }
 
 /** Calls back now, since a writer that waits for that would never end. It may reuse its buffer. */

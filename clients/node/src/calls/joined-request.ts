@@ -18,6 +18,8 @@ export interface Objection {
   readonly reason: string;
   /** Whether 424 or ABORTED must replace the response. Otherwise it is only marked. */
   readonly replacesResponse: boolean;
+  /** Whether the application could know of the failure, so that its body may explain it. */
+  readonly keepsBody?: boolean;
 }
 
 /**
@@ -90,7 +92,7 @@ export class JoinedRequest {
     const until = Math.min(scope.deadline ?? Infinity, performance.now() + LONGEST_HOLD_MS);
     const pending = await scope.work.closeWhenDone(until, isStream);
     scope.end();
-    if (pending !== undefined) scope.markRollbackOnly(pending);
+    if (pending !== undefined) scope.failLate(pending);
     // A handler goes on when its caller leaves, and may have written since.
     if (this.#isAborted) await this.abort();
 
@@ -106,7 +108,8 @@ export class JoinedRequest {
     }
     if (!isStream) this.end();
     const reason = scope.rollbackReason;
-    return reason === undefined ? undefined : { reason, replacesResponse };
+    const keepsBody = this.#hasFailed || !scope.hasFailedLate;
+    return reason === undefined ? undefined : { reason, replacesResponse, keepsBody };
   }
 
   /** For a request whose caller gets no complete response. Returns a promise if it rolls back. */

@@ -28,8 +28,10 @@ export interface Hook {
 /** One `transaction` or request in a global transaction. All tasks that inherit it share it. */
 export class Scope {
   readonly work: PendingWork = new PendingWork((reason) => {
-    this.markRollbackOnly(reason);
+    this.failLate(reason);
   });
+  /** Whether it is rollback-only for a reason that the application's result cannot reflect. */
+  hasFailedLate = false;
   readonly late: LateWork;
   readonly beganAt: number = performance.now();
   /** The work of the request in which `transaction` began it, where that is known. */
@@ -149,6 +151,12 @@ export class Scope {
     if (this.#rollbackReason !== undefined) return;
     this.#rollbackReason = reason;
     this.onRollbackOnly?.();
+  }
+
+  /** Like `markRollbackOnly`, for work that was lost or still pending after the result. */
+  failLate(reason: string): void {
+    this.hasFailedLate ||= this.#rollbackReason === undefined;
+    this.markRollbackOnly(reason);
   }
 
   /** Like `markRollbackOnly`, for callers that need to hear when it is too late. */
