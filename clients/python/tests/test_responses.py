@@ -2,6 +2,7 @@
 
 import asyncio
 import contextvars
+import gzip
 import threading
 from contextlib import suppress
 from typing import Annotated
@@ -236,8 +237,8 @@ def doom():
     accede.roll_back_only("asked")
 
 
-@pytest.mark.parametrize(("fault", "reason"), [(fail, "RuntimeError"), (doom, "asked")])
-def test_fault_in_a_short_stream_replaces_the_response(serve, client, fault, reason):
+@pytest.mark.parametrize(("fault", "text"), [(fail, "RuntimeError"), (doom, "first")])
+def test_fault_in_a_short_stream_replaces_the_response(serve, client, fault, text):
     def body():
         yield b"first"
         fault()
@@ -245,8 +246,39 @@ def test_fault_in_a_short_stream_replaces_the_response(serve, client, fault, rea
     with called() as headers:
         response = client.post(serve(body, {"x-own": "1"}), headers=headers)
     assert (response.status_code, "x-own" in response.headers) == (424, False)
-    assert reason in response.text
+    assert text in response.text
     assert "secret" not in response.text
+
+
+def test_a_424_keeps_the_body_of_a_rollback_only_handler(serve, client, caplog):
+    def body():
+        doom()
+        compressed = gzip.compress(b'{"msg": "tea is sold out"}')
+        yield from (compressed[:5], compressed[5:])
+
+    own = {"content-type": "application/json", "content-encoding": "gzip", "set-cookie": "a=1"}
+    with called() as headers:
+        response = client.post(serve(body, own), headers=headers)
+    assert (response.status_code, response.json()) == (424, {"msg": "tea is sold out"})
+    assert (response.headers["content-type"], response.headers[MARK]) == ("application/json", "1")
+    assert "set-cookie" not in response.headers
+    assert any(headers["x-accede-xid"] in it and "asked" in it for it in caplog.messages)
+
+
+@pytest.mark.parametrize(
+    ("size", "fault", "reason"), [(0, None, "asked"), (MIB + 1, None, "asked"), (1, fail, "raised")]
+)
+def test_a_424_has_the_reason_unless_the_body_is_complete(serve, client, size, fault, reason):
+    def body():
+        doom()
+        yield bytes(size)
+        if fault:
+            fault()
+
+    with called() as headers:
+        response = client.post(serve(body, {"content-type": "application/json"}), headers=headers)
+    assert (response.status_code, reason in response.text) == (424, True)
+    assert response.headers["content-type"].startswith("text/plain")
 
 
 @pytest.mark.parametrize("fault", [None, fail, doom])
@@ -306,10 +338,11 @@ def test_a_request_without_an_xid_is_not_held(serve, client):
 )
 @pytest.mark.parametrize(("own", "sent"), [(200, 424), (302, 424), (409, 409)])
 def test_django_replaces_only_a_success(server, app, own, sent, client):
-    django_project.SCRIPTS["doomed"] = lambda: doom() or HttpResponse(status=own)
+    django_project.SCRIPTS["doomed"] = lambda: doom() or HttpResponse("sold out", status=own)
     with server(app()) as url, called() as headers:
         response = client.post(f"{url}/scripted/doomed", headers=headers)
     assert (response.status_code, response.headers.get(MARK)) == (sent, "1")
+    assert response.text == "sold out"
 
 
 def test_wsgi_write_and_close_are_part_of_the_request(client):

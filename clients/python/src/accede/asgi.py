@@ -187,6 +187,13 @@ class _Exchange:
     def _own_headers(self) -> list[tuple[bytes, bytes]]:
         return _encoded(self._response.own_headers)
 
+    def _whole_body(self) -> bytes:
+        """Empty if the body is incomplete, or if the server was to read it from a file."""
+        parts = [it for it in self._buffered if it["type"] in _BODY_TYPES]
+        if self._response.is_complete and all(it["type"] == "http.response.body" for it in parts):
+            return b"".join(it.get("body", b"") for it in parts)
+        return b""
+
     async def _release(self, refusal: str | None) -> None:
         if refusal is not None and self._response.is_released:
             raise ResponseAbortedError(refusal)
@@ -196,7 +203,8 @@ class _Exchange:
         self._response.is_released = self._response.scope.is_finished = True
         if refusal is not None:
             self._refusal = refusal
-            await _refuse(self._send, 424, refusal, *self._own_headers())
+            headers, body = self._response.replacement(refusal, self._whole_body())
+            await _respond(self._send, 424, _encoded(headers), body)
             return
         while self._buffered:
             message = self._buffered.popleft()
@@ -208,7 +216,7 @@ class _Exchange:
 
 
 def _encoded(headers: list[tuple[str, str]]) -> list[tuple[bytes, bytes]]:
-    return [(name.encode(), value.encode()) for name, value in headers]
+    return [(name.lower().encode(), value.encode("latin-1")) for name, value in headers]
 
 
 def _has_failed(transaction: Hooks) -> bool:
@@ -233,5 +241,11 @@ def _follow(response: BufferedResponse, message: Any) -> Any:
 async def _refuse(send: _Send, status: int, text: str, *more: tuple[bytes, bytes]) -> None:
     body = text.encode()
     headers = [(b"content-type", REFUSAL_TYPE.encode()), (b"content-length", b"%d" % len(body))]
-    await send({"type": "http.response.start", "status": status, "headers": [*headers, *more]})
+    await _respond(send, status, [*headers, *more], body)
+
+
+async def _respond(
+    send: _Send, status: int, headers: list[tuple[bytes, bytes]], body: bytes
+) -> None:
+    await send({"type": "http.response.start", "status": status, "headers": headers})
     await send({"type": "http.response.body", "body": body})

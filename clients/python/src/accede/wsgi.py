@@ -109,7 +109,7 @@ class _Exchange:
             return body
         with suppress(Exception):
             self.close()
-        return self._replace("424 Failed Dependency", self._refusal)
+        return self._replace(self._refusal)
 
     def __iter__(self) -> Iterator[bytes]:
         return self._buffered.stream(self._rest)
@@ -117,8 +117,10 @@ class _Exchange:
     def close(self) -> None:
         self._body.close()
 
-    def _replace(self, status: str, text: str) -> list[bytes]:
-        return _refuse(self._start_response, status, text, *self._response.own_headers)
+    def _replace(self, refusal: str) -> list[bytes]:
+        headers, body = self._response.replacement(refusal, self._buffered.whole)
+        self._start_response("424 Failed Dependency", headers)
+        return [body]
 
     def _error_page(self, error: BaseException) -> list[bytes] | None:
         """Replaces the server's own error page, if that would lack the mark."""
@@ -134,8 +136,9 @@ class _Exchange:
             return None
         log.error("a request in transaction %s failed", response.scope.xid, exc_info=error)
         if refusal is not None:
-            return self._replace("424 Failed Dependency", refusal)
-        return self._replace("500 Internal Server Error", "Internal Server Error")
+            return self._replace(refusal)
+        text = "Internal Server Error"
+        return _refuse(self._start_response, f"500 {text}", text, *response.own_headers)
 
     def _produce(self, app: _App, environ: dict[str, Any]) -> Iterable[bytes]:
         with self._steps:

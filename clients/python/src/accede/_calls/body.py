@@ -13,6 +13,12 @@ class BufferedBody:
     def __init__(self, response: BufferedResponse) -> None:
         self._response = response
         self.chunks: list[bytes] = []
+        self._has_ended = False
+
+    @property
+    def whole(self) -> bytes:
+        """Empty unless `read` has reached the end."""
+        return b"".join(self.chunks) if self._has_ended else b""
 
     def add(self, chunk: bytes) -> None:
         self._response.add(len(chunk))
@@ -29,6 +35,7 @@ class BufferedBody:
         """Returns whether the body has ended."""
         while not self._response.is_due and not self._response.is_released:
             if (chunk := next(body, None)) is None:
+                self._has_ended = True
                 return True
             self.add(chunk)
         return False
@@ -38,6 +45,7 @@ class BufferedBody:
             try:
                 self.add(await body.__anext__())
             except StopAsyncIteration:
+                self._has_ended = True
                 return True
         return False
 

@@ -15,7 +15,7 @@ from .._context.work import Work, ask, ask_async, check_conflict, obstacle, pend
 from .._coordinator.client import default_coordinator
 from .._coordinator.member import CallError
 from .._errors import AccedeError, BeginError
-from .headers import RETRYABLE, ROLLBACK_ONLY, WRITTEN, confirmation
+from .headers import REFUSAL_TYPE, RETRYABLE, ROLLBACK_ONLY, WRITTEN, confirmation
 
 _MAX_BUFFERED_BYTES = 1 << 20
 _MAX_WAIT_SECONDS = 30
@@ -23,6 +23,7 @@ _MAX_WAIT_SECONDS = 30
 _MAX_IDLE_SECONDS = 1
 # Transports repeat these as they do a 5xx.
 _RETRIED = (408, 429)
+_BODY_HEADERS = ("content-type", "content-encoding")
 _LOST = "a local transaction that was open when the response was produced did not commit"
 
 
@@ -39,7 +40,7 @@ class Verdict:
         """The response, whether kept or replaced, must tell the caller to roll back."""
         self._open_at_response: set[Work] = set()
         self._failure: str | None = None
-        self._is_server_error = self._has_tried_rollback = False
+        self._is_server_error = self._has_tried_rollback = self._has_raised = False
 
     @property
     def is_success(self) -> bool:
@@ -57,6 +58,7 @@ class Verdict:
 
     def note_error(self, error: BaseException) -> None:
         self._failure, self._is_server_error = f"raised {type(error).__name__}", True
+        self._has_raised = True
 
     def note_produced(self) -> None:
         """The response may rely on what is pending now, so all of that must commit."""
@@ -103,7 +105,7 @@ class Verdict:
 
     def fail(self, error: Exception) -> str:
         """Returns the refusal for an error that came after a successful response was produced."""
-        self.scope.is_finished = self.is_marked = True
+        self.scope.is_finished = self.is_marked = self._has_raised = True
         log.error("a request in transaction %s failed late", self.scope.xid, exc_info=error)
         # Only the type: the message is the application's, and may not be meant for its callers.
         return self._text(f"it raised {type(error).__name__} after it had produced its response")
@@ -214,8 +216,11 @@ class BufferedResponse(Verdict):
         super().__init__(scope)
         self.is_started = self.is_released = self._is_event_stream = False
         self._size, self._length = 0, math.inf
+        self._body_headers: list[tuple[str, str]] = []
 
     def start(self, status: int, headers: Iterable[tuple[str, str]]) -> None:
+        headers = list(headers)
+        self._body_headers = [it for it in headers if it[0].lower() in _BODY_HEADERS]
         fields = {name.lower(): value.strip().lower() for name, value in headers}
         self.is_started, self._failure = True, None
         if status >= 400:
@@ -238,6 +243,18 @@ class BufferedResponse(Verdict):
     def own_headers(self) -> list[tuple[str, str]]:
         """What the middleware adds to the response, or to its replacement."""
         return [*confirmation(self.scope), *self.marks]
+
+    def replacement(self, refusal: str, body: bytes) -> tuple[list[tuple[str, str]], bytes]:
+        """Returns the headers and the body of the 424. `body` is the application's, if complete.
+
+        That is kept if the application could know of the failure. After work that was lost or left
+        pending, it only claims a success.
+        """
+        is_aware = not self.is_success or self.scope.rollback_reason is not None
+        headers = self._body_headers
+        if not (body and is_aware) or self._has_raised:
+            headers, body = [("Content-Type", REFUSAL_TYPE)], refusal.encode()
+        return [*headers, ("Content-Length", str(len(body))), *self.own_headers], body
 
     @property
     def is_complete(self) -> bool:

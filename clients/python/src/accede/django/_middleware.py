@@ -157,12 +157,15 @@ class _Exchange:
 
     def _replace(self, refusal: str) -> None:
         response = self._response
+        own = self._body.whole if response.streaming else response.content
+        headers, body = self._buffered.replacement(refusal, own)
         # A new response would not close the files and generators of this one.
         response.status_code, response.reason_phrase = 424, "Failed Dependency"
         response.cookies.clear()
         for name in list(response.headers):
             del response[name]
-        response["Content-Type"], body = REFUSAL_TYPE, refusal.encode()
+        for name, value in headers:
+            response[name] = value
         if response.streaming:
             response.streaming_content = _one_chunk(body) if response.is_async else [body]
         else:
