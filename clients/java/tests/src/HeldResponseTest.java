@@ -35,6 +35,8 @@ import java.util.concurrent.CountDownLatch;
 import java.util.concurrent.Executors;
 import java.util.concurrent.Future;
 import java.util.stream.Stream;
+import java.util.zip.GZIPInputStream;
+import java.util.zip.GZIPOutputStream;
 import org.junit.jupiter.api.AfterAll;
 import org.junit.jupiter.api.AfterEach;
 import org.junit.jupiter.api.BeforeEach;
@@ -162,6 +164,50 @@ class HeldResponseTest {
     }
 
     @Test
+    void replacementKeepsTheTextOfARollbackOnlyHandler() throws Exception {
+        var response = post((request, held) -> {
+            held.setContentType("application/json;charset=utf-16");
+            held.setHeader("Set-Cookie", "paid=1");
+            held.getWriter().append("\"thé is sold out\"").flush();
+            XidContext.rollBackOnly("asked");
+        });
+        assertEquals(424, response.statusCode());
+        assertEquals("\"thé is sold out\"", response.body());
+        Support.assertContains("application/json", response.headers().firstValue("content-type").orElse(""));
+        assertEquals(List.of("1"), response.headers().allValues(StrictCall.ROLLBACK_ONLY_HEADER));
+        assertEquals(List.of(), response.headers().allValues("set-cookie"));
+    }
+
+    @Test
+    void replacementKeepsACompressedBody() throws Exception {
+        var response = CLIENT.send(request((request, held) -> {
+            XidContext.rollBackOnly("asked");
+            held.setHeader("Content-Encoding", "gzip");
+            try (var compressed = new GZIPOutputStream(held.getOutputStream())) {
+                compressed.write(7);
+            }
+        }), BodyHandlers.ofInputStream());
+        assertEquals(424, response.statusCode());
+        assertEquals(List.of("gzip"), response.headers().allValues("content-encoding"));
+        try (var body = new GZIPInputStream(response.body())) {
+            assertEquals(7, body.read());
+        }
+    }
+
+    @ParameterizedTest
+    @ValueSource(booleans = {true, false})
+    void replacementDropsAnIncompleteBody(boolean isStream) throws Exception {
+        assertReplaced("asked", post((request, response) -> {
+            XidContext.rollBackOnly("asked");
+            response.getOutputStream().print("half");
+            if (!isStream) {
+                throw Support.SOLD_OUT;
+            }
+            response.getOutputStream().write(new byte[MIB]);
+        }));
+    }
+
+    @Test
     void errorsAreNotReplaced() throws Exception {
         var response = post((request, held) -> {
             XidContext.rollBackOnly("asked");
@@ -206,7 +252,10 @@ class HeldResponseTest {
     @Test
     void openWriteReplacesTheResponse() throws Exception {
         try (Connection connection = rows.source.getConnection()) {
-            assertReplaced("still open", post((request, response) -> rows.insert(connection, "pending")));
+            assertReplaced("still open", post((request, response) -> {
+                rows.insert(connection, "pending");
+                response.getWriter().print("ok");
+            }));
         }
     }
 

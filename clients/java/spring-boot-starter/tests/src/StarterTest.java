@@ -14,6 +14,7 @@ import accede.spring.StrictInterceptor;
 import boot.Boot;
 import com.zaxxer.hikari.HikariDataSource;
 import feign.Feign;
+import feign.FeignException;
 import feign.Response;
 import io.github.resilience4j.circuitbreaker.CircuitBreaker;
 import io.github.resilience4j.circuitbreaker.CircuitBreakerRegistry;
@@ -55,6 +56,7 @@ import org.springframework.transaction.interceptor.TransactionAspectSupport;
 import org.springframework.transaction.support.TransactionSynchronization;
 import org.springframework.transaction.support.TransactionSynchronizationManager;
 import org.springframework.transaction.support.TransactionTemplate;
+import org.springframework.web.client.RestClientResponseException;
 import org.springframework.web.client.RestTemplate;
 import org.springframework.web.reactive.function.client.WebClient;
 import reactor.core.publisher.Mono;
@@ -206,6 +208,12 @@ class StarterTest {
         Support.assertRollsBack("status 424", swallowing(client, "200"));
         Support.ACCEDE.transaction("allows", swallowing(client, "404"));
         assertEquals("sorry", client.apply("200"));
+        Support.assertRollsBack("status 424", () -> assertEquals("sorry",
+                assertThrows(RestClientResponseException.class, () -> client.apply("200")).getResponseBodyAsString()));
+        var feign = Feign.builder().contract(new SpringMvcContract()).addCapability(new StrictCapability())
+                .target(Stock.class, url.replace("/{status}", ""));
+        Support.assertRollsBack("status 424", () -> assertEquals("sorry",
+                assertThrows(FeignException.class, () -> feign.take("200")).contentUTF8()));
     }
 
     @Test

@@ -230,7 +230,7 @@ final class Checkout implements PendingWork {
                 return value;
             } finally {
                 if (isVouchedFor && !hasCommitted) {
-                    scope.rollBackOnly("a local transaction failed to commit after the response was produced");
+                    scope.failLate("a local transaction failed to commit after the response was produced");
                 }
                 endBacking(!hasCommitted);
                 isVouchedFor = false;
@@ -284,7 +284,7 @@ final class Checkout implements PendingWork {
 
     private void noteRollBack() {
         if (isVouchedFor && hasOpenWrite()) {
-            scope.rollBackOnly("a local transaction rolled back its writes after the response was produced");
+            scope.failLate("a local transaction rolled back its writes after the response was produced");
         }
         isVouchedFor = false;
         allowsPlainWrites = false;

@@ -31,6 +31,11 @@ final class HeldBody {
         text.setLength(0);
     }
 
+    /** Returns what is held. A response has either bytes or text. */
+    byte[] toBytes() throws IOException {
+        return text.isEmpty() ? bytes.toByteArray() : text.toString().getBytes(response.getCharacterEncoding());
+    }
+
     void send() throws IOException {
         if (bytes.size() > 0) {
             bytes.writeTo(stream.target);

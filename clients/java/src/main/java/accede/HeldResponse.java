@@ -7,6 +7,7 @@ import jakarta.servlet.http.HttpServletResponse;
 import jakarta.servlet.http.HttpServletResponseWrapper;
 import java.io.IOException;
 import java.io.PrintWriter;
+import java.lang.System.Logger.Level;
 import java.lang.reflect.Method;
 import java.util.HashMap;
 import java.util.List;
@@ -19,6 +20,8 @@ import java.util.function.BooleanSupplier;
  * which sends nothing before the body.
  */
 final class HeldResponse extends HttpServletResponseWrapper {
+    private static final System.Logger LOG = System.getLogger(XidFilter.class.getName());
+    private static final String CONTENT_ENCODING = "Content-Encoding";
     private static final int FAILED_DEPENDENCY = 424;
     private static final int TOO_MANY_REQUESTS = 429;
 
@@ -43,6 +46,8 @@ final class HeldResponse extends HttpServletResponseWrapper {
     private final HeldBody body = new HeldBody(this);
     private volatile State state = State.HELD;
     private volatile boolean isProduced;
+    /** Whether an exception or a timeout may have left the body incomplete. */
+    private volatile boolean isBroken;
     /** A redirect, or another call that would commit the response. */
     private volatile Action<IOException> ending;
 
@@ -70,9 +75,12 @@ final class HeldResponse extends HttpServletResponseWrapper {
     }
 
     static void sendText(HttpServletResponse response, int status, String text) throws IOException {
-        byte[] bytes = (text + "\n").getBytes(UTF_8);
+        send(response, status, "text/plain; charset=utf-8", (text + "\n").getBytes(UTF_8));
+    }
+
+    private static void send(HttpServletResponse response, int status, String type, byte[] bytes) throws IOException {
         response.setStatus(status);
-        response.setContentType("text/plain; charset=utf-8");
+        response.setContentType(type);
         response.setContentLength(bytes.length);
         response.getOutputStream().write(bytes);
     }
@@ -128,7 +136,9 @@ final class HeldResponse extends HttpServletResponseWrapper {
         boolean stands = isSuccess ? scope.rollBackReason() == null
                 : failure.report("responded with " + status, isRetried(status));
         if (!stands && !container.isCommitted()) {
-            replace();
+            // After work that was lost or left pending, the body only claims a success.
+            boolean mayExplain = !isSuccess || !scope.hasFailedLate();
+            replace(mayExplain && next == State.ENDED && !isBroken && body.size() > 0);
             return;
         }
         mark(!isSuccess);
@@ -156,8 +166,11 @@ final class HeldResponse extends HttpServletResponseWrapper {
         }
     }
 
-    private void replace() throws IOException {
+    private void replace(boolean keepsBody) throws IOException {
         state = State.REPLACED;
+        byte[] held = body.toBytes();
+        String type = container.getContentType();
+        String encoding = String.join(", ", container.getHeaders(CONTENT_ENCODING));
         body.clear();
         container.reset();
         earlierHeaders.forEach((name, values) -> {
@@ -165,19 +178,29 @@ final class HeldResponse extends HttpServletResponseWrapper {
             values.stream().skip(1).forEach(value -> container.addHeader(name, value));
         });
         mark(false);
-        sendText(container, FAILED_DEPENDENCY, Admission.objection(scope, scope.rollBackReason()));
+        String objection = Admission.objection(scope, scope.rollBackReason());
+        if (keepsBody) {
+            LOG.log(Level.WARNING, "a request responds with 424, because {0}", objection);
+            if (!encoding.isEmpty()) {
+                container.setHeader(CONTENT_ENCODING, encoding);
+            }
+            send(container, FAILED_DEPENDENCY, type, held);
+        } else {
+            sendText(container, FAILED_DEPENDENCY, objection);
+        }
         // Otherwise the container could put its error page in this one's place.
         container.flushBuffer();
     }
 
     /** Finishes the scope after an exception or a timeout, for which the container may send its own error page. */
     void fail(String reason) {
+        isBroken = true;
         scope.noteFailure(reason);
         lock.lock();
         try {
             scope.finishRequest(false);
             if (!failure.report("failed", true) && state == State.HELD && !container.isCommitted()) {
-                replace();
+                replace(false);
             } else if (state == State.HELD) {
                 mark(true);
             }

@@ -56,6 +56,7 @@ final class Scope {
     private volatile String rollBackReason;
     /** Whether it is rollback-only for another reason than its request's failure. */
     private volatile boolean isMarked;
+    private volatile boolean hasFailedLate;
     private volatile boolean isSafeToRepeat;
 
     private Scope(Xid xid, Duration timeLeft, String callId, Accede client, boolean isBorrowed) {
@@ -159,6 +160,19 @@ final class Scope {
         if (keepReason(reason) && isBorrowed && isFinished) {
             Accede.orDefault(client).tryRollBack(xid, reason);
         }
+    }
+
+    /** Like {@link #rollBackOnly}, for work that was lost or still pending after the response was produced. */
+    void failLate(String reason) {
+        if (rollBackReason == null) {
+            hasFailedLate = true;
+        }
+        rollBackOnly(reason);
+    }
+
+    /** Whether it is rollback-only for a reason that its response cannot reflect. */
+    boolean hasFailedLate() {
+        return hasFailedLate;
     }
 
     /** The request has failed. Unlike {@link #rollBackOnly}, that does not count if it {@link #mayBeRepeated}. */
@@ -355,7 +369,7 @@ final class Scope {
         if (!isFinished) {
             finishUnchecked();
             describePending(PendingWork.class).ifPresent(pending -> {
-                rollBackOnly(pending);
+                failLate(pending);
                 // It may still commit after the response.
                 noteWrite();
             });

@@ -22,6 +22,7 @@ import java.util.Objects;
  * <p>Under an XID it holds the response until the application is done, and replaces a success by 424 if the request's
  * work is not all in the transaction. A stream of events, or a body over 1 MiB, is released early, and later writes
  * are refused. A request that writes, and then throws or responds with a 5xx, 408 or 429, rolls the transaction back.
+ * The 424 of a request that is rollback-only keeps the application's body.
  * A request that repeats a call which may have written gets 424, and does not reach the application.
  *
  * <p>For asynchronous requests, register it with async support and for the dispatcher types REQUEST and ASYNC. Tasks
