@@ -33,7 +33,7 @@ use actix_web::{
     dev::{Service, ServiceRequest, ServiceResponse, Transform, forward_ready},
     http::{
         StatusCode,
-        header::{ContentType, HeaderName, HeaderValue},
+        header::{CONTENT_TYPE, ContentType, HeaderName, HeaderValue},
     },
     web::Bytes,
 };
@@ -42,7 +42,8 @@ use futures_util::future::{LocalBoxFuture, OptionFuture};
 /// The middleware, for `App::wrap`, `Scope::wrap` or `Resource::wrap`.
 ///
 /// A request with invalid transaction headers gets HTTP 400. If a call made by the handler has
-/// [doomed](accede_link::context::doom) the transaction, a successful response is replaced with HTTP 424.
+/// [doomed](accede_link::context::doom) the transaction, a successful response is replaced with HTTP 424,
+/// which keeps the handler's body.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct IncomingXid {
     without_xid: WithoutXid,
@@ -127,10 +128,12 @@ where
                 false => request.into_response(HttpResponse::Ok()),
             };
             let verdict = admitted.conclude(Ending::of_status(response.status().as_u16()));
-            let mut response = match &verdict.refusal {
-                Some(refusal) => response.into_response(refuse(refusal)),
-                None => response.map_body(|_, body| ScopedBody(body, admitted.context).boxed()),
-            };
+            let mut response =
+                response.map_body(|_, body| ScopedBody(body, admitted.context).boxed());
+            if let Some(refusal) = &verdict.refusal {
+                let (request, success) = response.into_parts();
+                response = ServiceResponse::new(request, replace(success, refusal));
+            }
             if verdict.is_final {
                 *response.response_mut().status_mut() = StatusCode::FAILED_DEPENDENCY;
             }
@@ -174,6 +177,22 @@ fn refuse(refusal: &Refusal) -> HttpResponse {
     HttpResponse::build(status)
         .content_type(ContentType::plaintext())
         .body(refusal.to_string())
+}
+
+/// Like [`refuse`], but keeps the handler's body, which may tell the caller why.
+fn replace(success: HttpResponse, refusal: &Refusal) -> HttpResponse {
+    let content_type = success.headers().get(CONTENT_TYPE);
+    let can_keep = content_type.is_none_or(|kind| Refusal::can_keep(kind.as_bytes()));
+    if !can_keep || success.body().size().is_eof() {
+        return refuse(refusal);
+    }
+    let mut response = HttpResponse::build(StatusCode::FAILED_DEPENDENCY);
+    for name in Refusal::BODY_HEADERS {
+        for value in success.headers().get_all(name) {
+            response.append_header((name, value.clone()));
+        }
+    }
+    response.body(success.into_body())
 }
 
 /// A response body that is polled in the request's transaction, because a streaming body is

@@ -31,7 +31,11 @@ fn routes(config: &mut web::ServiceConfig) {
     };
     let dooms = async |status: web::Path<u16>| {
         context::doom("the bank said no").expect("in a transaction");
-        HttpResponse::build(StatusCode::from_u16(*status).expect("a status")).body("of the handler")
+        let status = StatusCode::from_u16(*status).expect("a status");
+        let is_empty = status == StatusCode::NO_CONTENT;
+        HttpResponse::build(status)
+            .content_type("text/csv")
+            .body(if is_empty { "" } else { "of the handler" })
     };
     config
         .route("/mirror", web::route().to(mirror))
@@ -105,7 +109,9 @@ fn requests_run_in_their_transactions_or_are_refused() -> io::Result<()> {
                 400,
                 XID,
             ),
-            ("POST /plain/dooms/200", own, 424, "the bank said no"),
+            ("POST /plain/dooms/200", own, 424, "of the handler"),
+            ("POST /plain/dooms/200", own, 424, "content-type: text/csv"),
+            ("POST /plain/dooms/204", own, 424, "the bank said no"),
             ("POST /strict/dooms/409", own, 409, "of the handler"),
             ("POST /strict/dooms/404", own, 404, "x-accede-rollback-only"),
         ] {

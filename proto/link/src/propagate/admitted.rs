@@ -213,6 +213,10 @@ impl Admitted {
             headers.push((WRITTEN_HEADER, written.to_string()));
         }
         let refusal = reason.filter(|_| ending == Ending::Success);
+        if let Some(reason) = refusal.as_deref() {
+            // The response may keep the handler's body, and then lacks the reason.
+            tracing::warn!(%xid, reason, "replaced a successful response");
+        }
         Verdict {
             refusal: refusal.map(|reason| Refusal::Doomed { xid, reason }),
             is_final,

@@ -25,7 +25,8 @@ use crate::context::Scoped;
 /// [`StrictIncomingXidLayer`] refuses both.
 ///
 /// If a call made by the handler has [doomed](crate::context::doom) the transaction, a successful
-/// response is replaced with an error: gRPC `ABORTED` or HTTP 424.
+/// response is replaced with an error: gRPC `ABORTED`, or HTTP 424, which keeps the handler's body
+/// if that has a content type.
 ///
 /// A call from a service at the safety level runs only once. For that, the layer asks the coordinator
 /// before it polls the handler, through any client or agent of the process, or else at
@@ -211,7 +212,7 @@ where
         let code = headers::grpc_code(response.headers()).filter(|_| grpc);
         let verdict = admitted.conclude(Ending::of_response(response.status(), code));
         let mut response = match &verdict.refusal {
-            Some(refusal) => refusal.to_response(grpc),
+            Some(refusal) => refusal.replace(response, grpc),
             None => response,
         };
         if verdict.is_final && code.is_some() {

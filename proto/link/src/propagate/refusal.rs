@@ -27,6 +27,18 @@ pub enum Refusal {
 }
 
 impl Refusal {
+    /// The handler's headers that stay with its body. Others, such as cookies, belong to its success.
+    pub const BODY_HEADERS: [&str; 3] = ["content-type", "content-encoding", "content-length"];
+
+    /// Whether a handler's body of this type can stand in for the refusal's text. Callers read an
+    /// error's body to its end, which an event stream may never reach.
+    #[must_use]
+    pub fn can_keep(content_type: &[u8]) -> bool {
+        !content_type
+            .to_ascii_lowercase()
+            .starts_with(b"text/event-stream")
+    }
+
     /// The HTTP status of the response.
     #[must_use]
     pub fn status(&self) -> u16 {
@@ -44,6 +56,28 @@ impl Refusal {
     /// Builds the error response, for gRPC or for plain HTTP.
     pub(super) fn to_response<B>(&self, grpc: bool) -> Response<IncomingBody<B>> {
         plain_response(self.codes(), self.to_string(), grpc, IncomingBody::refusal)
+    }
+
+    /// Like [`to_response`](Self::to_response), but keeps the handler's body, which may tell the caller
+    /// why. The layer accepts any type of body, so only the content type shows that there is one.
+    pub(super) fn replace<B>(
+        &self,
+        success: Response<IncomingBody<B>>,
+        grpc: bool,
+    ) -> Response<IncomingBody<B>> {
+        let content_type = success.headers().get(header::CONTENT_TYPE);
+        if grpc || !content_type.is_some_and(|kind| Self::can_keep(kind.as_bytes())) {
+            return self.to_response(grpc);
+        }
+        let (head, body) = success.into_parts();
+        let mut response = Response::new(body);
+        *response.status_mut() = self.codes().0;
+        for name in Self::BODY_HEADERS {
+            for value in head.headers.get_all(name) {
+                response.headers_mut().append(name, value.clone());
+            }
+        }
+        response
     }
 }
 

@@ -177,18 +177,49 @@ async fn http_success_becomes_an_error_if_the_transaction_is_rollback_only() {
         call(Method::POST, "/409").await;
         (StatusCode::PAYMENT_REQUIRED, "not enough money")
     };
+    let silent = || async {
+        call(Method::POST, "/409").await;
+    };
     let app = Router::new()
+        .route("/silent", post(silent))
         .route("/careless", post(careless))
         .route("/careful", post(careful))
         .layer(IncomingXidLayer);
     let outside = ask(&app, Method::POST, "/careless").await;
     assert_eq!(outside, (StatusCode::OK, "booked".into()));
     let ask = |path| scope(Some(xid(4).into()), ask(&app, Method::POST, path));
-    let (status, text) = ask("/careless").await;
+    let kept = (StatusCode::FAILED_DEPENDENCY, "booked".into());
+    assert_eq!(ask("/careless").await, kept);
+    let (status, text) = ask("/silent").await;
     assert_eq!(status, StatusCode::FAILED_DEPENDENCY);
     assert!(text.ends_with("POST /409 returned 409 Conflict"), "{text}");
     let own = (StatusCode::PAYMENT_REQUIRED, "not enough money".into());
     assert_eq!(ask("/careful").await, own);
+}
+
+#[tokio::test]
+async fn replacement_keeps_only_the_headers_that_describe_the_body() {
+    for (content_type, is_kept) in [("application/json", true), ("text/event-stream", false)] {
+        let decline = move || async move {
+            doom("sold out").unwrap();
+            let headers = [
+                ("content-type", content_type),
+                ("content-encoding", "br"),
+                ("set-cookie", "paid=1"),
+            ];
+            (headers, "{}")
+        };
+        let app = Router::new().route("/", get(decline));
+        let client = OutgoingXid::new(app.layer(IncomingXidLayer));
+        let call = client.oneshot(Request::new(Body::empty()));
+        let response = scope(Some(xid(41).into()), call).await.unwrap();
+        let headers = response.headers();
+        assert_eq!(response.status(), StatusCode::FAILED_DEPENDENCY);
+        assert_eq!(headers["x-accede-rollback-only"], "1");
+        assert_eq!(headers["content-type"] == content_type, is_kept);
+        assert_eq!(headers.contains_key("content-encoding"), is_kept);
+        assert!(!headers.contains_key("set-cookie"));
+    }
 }
 
 /// A layer that marks the transaction rollback-only and then lets the call succeed.
