@@ -82,6 +82,7 @@ def a_5xx_after_a_write_becomes_424_unless_the_coordinator_knows(world: World) -
         response = world.call(xid, A, _UNAVAILABLE)
         world.roll_back(xid)
         same((response.status, response.header("x-accede-rollback-only")), (status, "1"))
+        assert b'"notes"' in response.body, response
         world.network.refuse("Transactions/RollBack")
 
 

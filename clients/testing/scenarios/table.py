@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import uuid
 from collections.abc import Mapping
 from concurrent.futures import Future
@@ -163,9 +164,18 @@ def a_failed_local_commit_fails_the_response(world: World) -> None:
 def a_called_service_reports_rollback_only_with_424(world: World) -> None:
     xid = world.begin()
     response = world.call(xid, A, ["roll_back_only"])
-    same((response.status, b"asked" in response.body), (424, True))
+    same((response.status, response.header("x-accede-rollback-only")), (424, "1"))
     world.roll_back(xid)
     same(world.entries(), set())
+
+
+@scenario
+def a_424_keeps_the_body_of_a_handler_that_is_rollback_only(world: World) -> None:
+    xid = world.begin()
+    response = world.call(xid, ["count", "a"], ["roll_back_only"])
+    world.roll_back(xid)
+    same((response.status, json.loads(response.body)), (424, {"notes": ["0"]}))
+    assert "application/json" in str(response.header("content-type")), response.headers
 
 
 @scenario
