@@ -1,5 +1,6 @@
 import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertFalse;
+import static org.junit.jupiter.api.Assertions.assertNotNull;
 import static org.junit.jupiter.api.Assertions.assertSame;
 import static org.junit.jupiter.api.Assertions.assertThrows;
 
@@ -8,6 +9,7 @@ import accede.XidContext;
 import accede.spring.AccedeAutoConfiguration;
 import accede.spring.Local;
 import java.time.Instant;
+import java.util.ArrayList;
 import java.util.List;
 import java.util.Map;
 import java.util.concurrent.Callable;
@@ -20,6 +22,7 @@ import java.util.concurrent.Executors;
 import java.util.concurrent.ForkJoinPool;
 import java.util.concurrent.Future;
 import java.util.concurrent.FutureTask;
+import java.util.concurrent.LinkedBlockingQueue;
 import java.util.concurrent.PriorityBlockingQueue;
 import java.util.concurrent.ScheduledExecutorService;
 import java.util.concurrent.ScheduledThreadPoolExecutor;
@@ -28,7 +31,9 @@ import java.util.concurrent.TimeUnit;
 import javax.sql.DataSource;
 import org.junit.jupiter.api.AfterEach;
 import org.junit.jupiter.api.Test;
+import org.springframework.beans.factory.FactoryBean;
 import org.springframework.beans.factory.InitializingBean;
+import org.springframework.beans.factory.annotation.Autowired;
 import org.springframework.beans.factory.config.BeanPostProcessor;
 import org.springframework.context.annotation.AnnotationConfigApplicationContext;
 import org.springframework.context.annotation.Bean;
@@ -49,6 +54,11 @@ class BackgroundWorkTest {
         @Bean
         ThreadPoolExecutor jdk() {
             return (ThreadPoolExecutor) Executors.newFixedThreadPool(1);
+        }
+
+        @Bean
+        ThreadPoolExecutor closed() {
+            return new FinalPool();
         }
 
         @Bean
@@ -89,6 +99,39 @@ class BackgroundWorkTest {
         @Bean
         ThreadPoolTaskScheduler scheduler() {
             return new ThreadPoolTaskScheduler();
+        }
+    }
+
+    static final class FinalPool extends ThreadPoolExecutor {
+        FinalPool() {
+            super(1, 1, 0, TimeUnit.SECONDS, new LinkedBlockingQueue<>());
+        }
+    }
+
+    record Letter() implements Runnable {
+        @Override
+        public void run() {
+        }
+    }
+
+    /** Spring must create it to learn its type. */
+    static class Unknown implements FactoryBean<Object> {
+        @Autowired
+        private Audit audit;
+
+        @Override
+        public Object getObject() {
+            return "made";
+        }
+
+        @Override
+        public Class<?> getObjectType() {
+            return audit == null ? null : String.class;
+        }
+
+        @Bean
+        static FactoryBean<?> needing(Unknown injected) {
+            return new Unknown();
         }
     }
 
@@ -141,7 +184,7 @@ class BackgroundWorkTest {
     void eachExecutorBeanCarriesItsCallersContext() throws Exception {
         start(Pools.class);
         Map<String, Executor> executors = app.getBeansOfType(Executor.class);
-        assertEquals(9, executors.size());
+        assertEquals(10, executors.size());
         for (String name : executors.keySet()) {
             Executor executor = executors.get(name);
             Support.rollBack(() -> CompletableFuture.runAsync(() -> insert("undone " + name), executor).get());
@@ -183,6 +226,25 @@ class BackgroundWorkTest {
     }
 
     @Test
+    void handlerOfRejectedTasksGetsTheTaskItself() {
+        var rejected = new ArrayList<Runnable>();
+        app.registerBean("full", ThreadPoolExecutor.class, () -> new ThreadPoolExecutor(
+                1, 1, 0, TimeUnit.SECONDS, new LinkedBlockingQueue<>(), (task, pool) -> rejected.add(task)));
+        start(Pools.class);
+        var pool = app.getBean("full", ThreadPoolExecutor.class);
+        pool.shutdown();
+        pool.execute(new Letter());
+        assertEquals(List.of(new Letter()), rejected);
+        assertEquals(-1, app.getBean(SimpleAsyncTaskExecutor.class).getConcurrencyLimit());
+    }
+
+    @Test
+    void factoryBeanIsNotCreatedBeforeItsFieldsCanBeInjected() {
+        start(Audit.class, Unknown.class);
+        assertNotNull(app.getBeansOfType(Unknown.class).values().iterator().next().audit);
+    }
+
+    @Test
     void taskThatTheStartSubmitsMayWrite() throws Exception {
         var seeded = new CompletableFuture<Future<?>>();
         app.registerBean(InitializingBean.class, () -> () -> {
@@ -201,6 +263,10 @@ class BackgroundWorkTest {
     void scheduledMethodIsLocalOnlyWhereTheSchedulerCallsIt() throws Exception {
         var ran = new FutureTask<>(() -> {
             insert("job");
+            var reply = new CompletableFuture<String>();
+            var stage = reply.thenApply(this::insert);
+            reply.complete("the stage of another thread's transaction");
+            Support.assertSqlState("0A000", stage::get);
             assertFalse(StrictCall.headers("POST").containsKey("x-accede-context"));
             app.getBean("jdk", ExecutorService.class).submit(() -> insert("its task")).get();
             Support.rollBack(() -> {

@@ -59,6 +59,8 @@ class OfficeTest {
         assertEquals(SentinelFeign.Builder.class, app.getBean(Feign.Builder.class).getClass());
         Support.ACCEDE.transaction("succeeds", () -> assertEquals(Support.xid().toString(), stock.take("200")));
         Support.assertRollsBack("status 500", () -> assertEquals("later", stock.take("500")));
+        Support.assertRollsBack("/302", () -> assertEquals("later", stock.take("302")));
+        Support.assertRollsBack("IllegalArgumentException", () -> assertEquals("later", stock.take("203")));
         Support.assertRollsBack("no response", () -> assertEquals("later", stock.take("hang-up")));
         Support.assertRollsBack("Exception", () -> assertEquals(List.of("later"), stock.list()));
         Support.assertRollsBack("blocked", () -> assertEquals("later", stock.limited()));

@@ -1,5 +1,6 @@
 package accede;
 
+import java.util.concurrent.CompletableFuture;
 import java.util.function.Predicate;
 
 /**
@@ -23,11 +24,16 @@ public final class BackgroundJobs {
     static boolean isRunning() {
         Predicate<String> runner = runsJobs;
         return runner != null && StackWalker.getInstance().walk(frames -> frames
-                .takeWhile(frame -> !setsScope(frame)).anyMatch(frame -> runner.test(frame.getClassName())));
+                .takeWhile(frame -> !leavesJob(frame)).anyMatch(frame -> runner.test(frame.getClassName())));
     }
 
-    /** Such a frame has taken the context away on purpose, as {@link XidContext#suspend(Work)} does. */
-    private static boolean setsScope(StackWalker.StackFrame frame) {
-        return frame.getClassName().equals(XidContext.class.getName()) && frame.getMethodName().equals("in");
+    /**
+     * Whether the code that this frame calls is no part of the job. {@link XidContext#suspend(Work)} takes the context
+     * away on purpose, and the stage of a future that the job completes may be that of any transaction.
+     */
+    private static boolean leavesJob(StackWalker.StackFrame frame) {
+        String type = frame.getClassName();
+        return type.equals(XidContext.class.getName()) && frame.getMethodName().equals("in")
+                || type.equals(CompletableFuture.class.getName()) && frame.getMethodName().equals("postComplete");
     }
 }

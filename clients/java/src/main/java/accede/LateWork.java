@@ -97,12 +97,26 @@ final class LateWork {
         if (!isLate() || scope.isBorrowed) {
             return CompletableFuture.completedFuture(null);
         }
-        if (!hasVerdict() && !isWatched.getAndSet(true)) {
-            OutcomePoller.watch(scope, this);
+        if (startPolling()) {
             CompletableFuture.delayedExecutor(LONG_WAIT_SECONDS, TimeUnit.SECONDS, Runnable::run)
                     .execute(this::warnOfLongWait);
         }
         return verdict;
+    }
+
+    private boolean startPolling() {
+        boolean starts = !hasVerdict() && !isWatched.getAndSet(true);
+        if (starts) {
+            OutcomePoller.watch(scope, this);
+        }
+        return starts;
+    }
+
+    /** Asks for the decision as soon as the scope ends, instead of when a task first needs it. */
+    void learnEarly() {
+        if (scope.xid != null && !scope.isBorrowed && scope.isCalled() && !scope.whenEnded(this::startPolling)) {
+            startPolling();
+        }
     }
 
     private void warnOfLongWait() {

@@ -250,6 +250,11 @@ public final class XidContext {
             return scope == Scope.NONE;
         }
 
+        /** Keeps this context usable for a task that runs after the coordinator has forgotten its transaction. */
+        public void rememberOutcome() {
+            scope.late.learnEarly();
+        }
+
         /** Makes this the current thread's context. Returns the previous one, which the caller must install again. */
         public Snapshot install() {
             return new Snapshot(swap(scope), HeldLock.swap(lock), Effects.swap(effects));

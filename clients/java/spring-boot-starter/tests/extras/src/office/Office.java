@@ -1,5 +1,6 @@
 package office;
 
+import feign.ResponseInterceptor;
 import jakarta.jms.ConnectionFactory;
 import org.apache.activemq.ActiveMQConnectionFactory;
 import org.springframework.beans.factory.annotation.Autowired;
@@ -33,6 +34,17 @@ public class Office {
         var factory = new DefaultJmsListenerContainerFactory();
         factory.setConnectionFactory(broker);
         return factory;
+    }
+
+    /** Stands for the check of an envelope such as {@code {"code": 500}}. */
+    @Bean
+    static ResponseInterceptor envelopes() {
+        return (call, chain) -> {
+            if (call.response().status() == 203) {
+                throw new IllegalArgumentException("declined");
+            }
+            return chain.next(call);
+        };
     }
 
     @JmsListener(destination = "customers")

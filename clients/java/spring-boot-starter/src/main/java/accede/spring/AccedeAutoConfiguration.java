@@ -11,6 +11,7 @@ import java.lang.System.Logger.Level;
 import org.springframework.aop.Advisor;
 import org.springframework.aop.config.AopConfigUtils;
 import org.springframework.beans.factory.ObjectProvider;
+import org.springframework.beans.factory.annotation.Value;
 import org.springframework.beans.factory.config.BeanDefinition;
 import org.springframework.beans.factory.config.ConfigurableListableBeanFactory;
 import org.springframework.beans.factory.support.BeanDefinitionRegistry;
@@ -37,6 +38,14 @@ import org.springframework.web.servlet.handler.MappedInterceptor;
 @ConditionalOnProperty(name = "accede.enabled", matchIfMissing = true)
 @Import(AccedeAutoConfiguration.Proxying.class)
 public final class AccedeAutoConfiguration {
+    /**
+     * The post-processors get their arguments by name. A search by type would create the application's factory beans
+     * before Spring can inject their fields.
+     */
+    private static final String ENVIRONMENT = "#{environment}";
+    private static final String BEANS = "#{beanFactory}";
+    private static final String PHASES = "#{accedePhases}";
+
     AccedeAutoConfiguration() {
     }
 
@@ -87,8 +96,8 @@ public final class AccedeAutoConfiguration {
     }
 
     @Bean
-    static DataSources accedeDataSources(ConfigurableListableBeanFactory beans, Environment environment,
-            Phases phases) {
+    static DataSources accedeDataSources(@Value(BEANS) ConfigurableListableBeanFactory beans,
+            @Value(ENVIRONMENT) Environment environment, @Value(PHASES) Phases phases) {
         var settings = AccedeProperties.of(environment);
         boolean defers = settings.defers();
         return new DataSources(beans, settings, new XidDataSource.Container() {
@@ -107,12 +116,13 @@ public final class AccedeAutoConfiguration {
     }
 
     @Bean
-    static AsyncMethods accedeAsyncMethods(Phases phases) {
+    static AsyncMethods accedeAsyncMethods(@Value(PHASES) Phases phases) {
         return new AsyncMethods(phases);
     }
 
     @Bean
-    static ExecutorBeans accedeExecutorBeans(ConfigurableListableBeanFactory beans, Phases phases) {
+    static ExecutorBeans accedeExecutorBeans(@Value(BEANS) ConfigurableListableBeanFactory beans,
+            @Value(PHASES) Phases phases) {
         return new ExecutorBeans(beans, phases);
     }
 
@@ -123,13 +133,14 @@ public final class AccedeAutoConfiguration {
     }
 
     @Bean
-    static CoordinatorHealth accedeCoordinatorHealth(ObjectProvider<Accede> accede, Environment environment) {
+    static CoordinatorHealth accedeCoordinatorHealth(ObjectProvider<Accede> accede,
+            @Value(ENVIRONMENT) Environment environment) {
         return new CoordinatorHealth(accede::getObject, environment);
     }
 
     /** Spring creates this before any ordinary bean, so it also makes the settings that hold for the whole process. */
     @Bean
-    static EarlyBeans accedeEarlyBeans(Environment environment) {
+    static EarlyBeans accedeEarlyBeans(@Value(ENVIRONMENT) Environment environment) {
         Safety.raise("accede.safety", AccedeProperties.of(environment).safety());
         BackgroundJobs.recognize(BackgroundWork::runsJobs);
         return new EarlyBeans();
@@ -147,7 +158,7 @@ public final class AccedeAutoConfiguration {
     @ConditionalOnClass(name = "org.springframework.transaction.TransactionManager")
     static class Transactions {
         @Bean
-        static TransactionManagers accedeTransactionManagers(Environment environment) {
+        static TransactionManagers accedeTransactionManagers(@Value(ENVIRONMENT) Environment environment) {
             return new TransactionManagers(AccedeProperties.of(environment).defers());
         }
     }
@@ -213,7 +224,7 @@ public final class AccedeAutoConfiguration {
     @ConditionalOnClass(name = "org.springframework.web.client.RestTemplate")
     static class Rest {
         @Bean
-        static RestClients accedeRestClients(Environment environment) {
+        static RestClients accedeRestClients(@Value(ENVIRONMENT) Environment environment) {
             return new RestClients(AccedeProperties.of(environment));
         }
     }
@@ -222,7 +233,7 @@ public final class AccedeAutoConfiguration {
     @ConditionalOnClass(name = "org.springframework.web.reactive.function.client.WebClient")
     static class Reactive {
         @Bean
-        static WebClients accedeWebClients(Environment environment) {
+        static WebClients accedeWebClients(@Value(ENVIRONMENT) Environment environment) {
             return new WebClients(AccedeProperties.of(environment));
         }
     }

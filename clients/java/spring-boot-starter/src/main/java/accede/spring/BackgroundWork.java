@@ -17,6 +17,7 @@ final class BackgroundWork {
     static boolean runsJobs(String className) {
         return className.equals("org.springframework.scheduling.support.ScheduledMethodRunnable")
                 || className.startsWith("org.springframework.scheduling.config.Task$")
+                || className.equals("org.springframework.data.redis.stream.StreamPollTask")
                 || className.startsWith("org.quartz.")
                 || className.contains("ListenerContainer");
     }

@@ -2,10 +2,10 @@ package accede.spring;
 
 import accede.XidContext;
 import java.lang.System.Logger.Level;
-import java.lang.reflect.Method;
 import java.lang.reflect.Modifier;
 import java.util.Collection;
 import java.util.Map;
+import java.util.Objects;
 import java.util.concurrent.Callable;
 import java.util.concurrent.Executor;
 import java.util.concurrent.ForkJoinPool;
@@ -24,6 +24,7 @@ import org.springframework.beans.factory.config.BeanPostProcessor;
 import org.springframework.beans.factory.config.ConfigurableListableBeanFactory;
 import org.springframework.core.PriorityOrdered;
 import org.springframework.scheduling.TaskScheduler;
+import org.springframework.scheduling.concurrent.ThreadPoolTaskExecutor;
 
 /** Makes each executor or scheduler that is a bean run a task in the context of the thread that submits it. */
 final class ExecutorBeans implements BeanPostProcessor, PriorityOrdered {
@@ -52,16 +53,28 @@ final class ExecutorBeans implements BeanPostProcessor, PriorityOrdered {
         if (!(bean instanceof Executor || bean instanceof TaskScheduler) || bean instanceof ScopedObject) {
             return bean;
         }
-        if (bean instanceof ThreadPoolExecutor pool && pool.getQueue() instanceof PriorityBlockingQueue<?>) {
+        ThreadPoolExecutor pool = poolOf(bean);
+        if (pool != null && pool.getQueue() instanceof PriorityBlockingQueue<?>) {
             return unhooked(bean, name, "its queue compares the tasks");
         }
         try {
-            Object proxy = proxyOf(bean);
+            Object proxy = proxyOf(bean, pool);
             return declaredType(bean, name).isInstance(proxy)
                     ? proxy : unhooked(bean, name, "its class or one of its methods is final");
         } catch (AopConfigException error) {
             return unhooked(bean, name, "its class cannot be subclassed");
         }
+    }
+
+    private static ThreadPoolExecutor poolOf(Object bean) {
+        if (bean instanceof ThreadPoolTaskExecutor spring) {
+            try {
+                return spring.getThreadPoolExecutor();
+            } catch (IllegalStateException notInitialized) {
+                return null;
+            }
+        }
+        return bean instanceof ThreadPoolExecutor pool ? pool : null;
     }
 
     private static Object unhooked(Object bean, String name, String reason) {
@@ -73,50 +86,74 @@ final class ExecutorBeans implements BeanPostProcessor, PriorityOrdered {
     private Class<?> declaredType(Object bean, String name) {
         Class<?> declared = beans.containsBeanDefinition(name)
                 ? beans.getMergedBeanDefinition(name).getResolvableType().toClass() : Object.class;
-        // A factory bean's definition has the factory's type, and nobody can name a class that is not public.
-        return declared.isInstance(bean) && !declared.isHidden() && !isInJdk(declared) ? declared : Object.class;
+        // A factory bean's definition has the factory's type, and nobody can name a lambda or the JDK's own classes.
+        boolean hasName = !declared.isHidden() && (!isInJdk(declared) || Modifier.isPublic(declared.getModifiers()));
+        return declared.isInstance(bean) && hasName ? declared : Object.class;
     }
 
-    private Object proxyOf(Object bean) {
-        Class<?> type = SUBCLASSES.getOrDefault(bean.getClass(), bean.getClass());
+    private Object proxyOf(Object bean, ThreadPoolExecutor pool) {
+        Class<?> type = superclassOfProxy(bean.getClass());
         var factory = new ProxyFactory(bean);
         factory.setTargetSource(new SingletonTargetSource(bean) {
             private static final long serialVersionUID = 1;
 
             @Override
             public Class<?> getTargetClass() {
-                return type;
+                return type == null ? bean.getClass() : type;
             }
         });
-        factory.setProxyTargetClass(Proxies.canSubclass(type) && !isInJdk(type)
-                && Stream.of(type.getMethods()).noneMatch(ExecutorBeans::wouldMissTheTarget));
-        factory.addAdvice((MethodInterceptor) this::submit);
-        return factory.getProxy(beans.getBeanClassLoader());
+        factory.setProxyTargetClass(type != null);
+        factory.addAdvice((MethodInterceptor) call -> submit(call, pool));
+        Object proxy = factory.getProxy(beans.getBeanClassLoader());
+        if (type == bean.getClass()) {
+            // For its public fields, and the final getters of Spring's executors.
+            Proxies.copyFields(bean, proxy);
+        }
+        return proxy;
+    }
+
+    /** Returns null if a proxy can only implement the interfaces. */
+    private static Class<?> superclassOfProxy(Class<?> type) {
+        if (Proxies.canSubclass(type) && !isInJdk(type) && Stream.of(type.getMethods()).noneMatch(method ->
+                Modifier.isFinal(method.getModifiers()) && isApplications(method.getDeclaringClass()))) {
+            return type;
+        }
+        return Stream.<Class<?>>iterate(type, Objects::nonNull, Class::getSuperclass).map(SUBCLASSES::get)
+                .filter(Objects::nonNull).findFirst().orElse(null);
     }
 
     private static boolean isInJdk(Class<?> type) {
         return type.getName().startsWith("java.");
     }
 
-    /** A final method would run on the proxy's empty fields. Spring's own executors have only a few such getters. */
-    private static boolean wouldMissTheTarget(Method method) {
-        Class<?> owner = method.getDeclaringClass();
-        return Modifier.isFinal(method.getModifiers()) && !isInJdk(owner)
-                && !owner.getName().startsWith("org.springframework.");
+    private static boolean isApplications(Class<?> type) {
+        return !isInJdk(type) && !type.getName().startsWith("org.springframework.");
     }
 
-    private Object submit(MethodInvocation call) throws Throwable {
+    private Object submit(MethodInvocation call, ThreadPoolExecutor pool) throws Throwable {
         Object[] arguments = call.getArguments();
-        if (arguments.length > 0 && SUBMITS.matcher(call.getMethod().getName()).matches()) {
-            Class<?> type = call.getMethod().getParameterTypes()[0];
-            arguments[0] = phases.inCallersContext(() -> carry(type, arguments[0]));
+        String name = call.getMethod().getName();
+        if (arguments.length == 0 || arguments[0] == null || !SUBMITS.matcher(name).matches()
+                || name.equals("execute") && mayBeCast(arguments[0].getClass(), pool)) {
+            return call.proceed();
         }
+        if (name.startsWith("schedule")) {
+            XidContext.capture().rememberOutcome();
+        }
+        Class<?> type = call.getMethod().getParameterTypes()[0];
+        arguments[0] = phases.inCallersContext(() -> carry(type, arguments[0]));
         return call.proceed();
     }
 
+    /** Whether the pool hands the task itself to the application's code, which can name its class. */
+    private static boolean mayBeCast(Class<?> task, ThreadPoolExecutor pool) {
+        return pool != null && isApplications(task) && !task.isHidden() && !task.isAnonymousClass()
+                && (isApplications(pool.getClass()) || isApplications(pool.getRejectedExecutionHandler().getClass()));
+    }
+
     private static Object carry(Class<?> type, Object task) {
-        // A pool may sort such tasks.
-        if (task == null || task instanceof Comparable) {
+        // A pool may sort the former. A job belongs to no caller, and is recognized when it runs.
+        if (task == null || task instanceof Comparable || BackgroundWork.runsJobs(task.getClass().getName())) {
             return task;
         }
         if (type == Runnable.class) {

@@ -58,10 +58,7 @@ final class ListenerlessManagers {
         enhancer.setSuperclass(manager.getClass());
         enhancer.setCallbackType(MethodInterceptor.class);
         var copy = (Factory) new SpringObjenesis().newInstance((Class<?>) enhancer.createClass());
-        ReflectionUtils.doWithFields(manager.getClass(), field -> {
-            ReflectionUtils.makeAccessible(field);
-            field.set(copy, field.get(manager));
-        }, field -> !Modifier.isStatic(field.getModifiers()));
+        Proxies.copyFields(manager, copy);
         copy.setCallback(0, (MethodInterceptor) (self, method, arguments, original) -> {
             before(method, arguments);
             return original.invokeSuper(self, arguments);

@@ -11,6 +11,7 @@ import org.springframework.aop.framework.ProxyFactory;
 import org.springframework.aop.support.ComposablePointcut;
 import org.springframework.aop.support.annotation.AnnotationMatchingPointcut;
 import org.springframework.util.ClassUtils;
+import org.springframework.util.ReflectionUtils;
 
 /** Helps to intercept other libraries' objects. */
 final class Proxies {
@@ -27,6 +28,12 @@ final class Proxies {
 
     static boolean canSubclass(Class<?> type) {
         return !Modifier.isFinal(type.getModifiers()) && !Proxy.isProxyClass(type) && !ClassUtils.isLambdaClass(type);
+    }
+
+    /** Copies an object's fields into an instance of a subclass, except those that the JDK hides. */
+    static void copyFields(Object original, Object copy) {
+        ReflectionUtils.doWithFields(original.getClass(), field -> field.set(copy, field.get(original)),
+                field -> !Modifier.isStatic(field.getModifiers()) && field.trySetAccessible());
     }
 
     /** Implements an interface that is known only by its name. The handler gets all methods but those of Object. */

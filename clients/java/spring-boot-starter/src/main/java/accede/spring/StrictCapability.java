@@ -11,7 +11,9 @@ import feign.InvocationHandlerFactory;
 import feign.InvocationHandlerFactory.MethodHandler;
 import feign.Request;
 import feign.Response;
+import feign.ResponseInterceptor;
 import feign.codec.Decoder;
+import feign.codec.ErrorDecoder;
 import java.io.IOException;
 import java.lang.reflect.Method;
 import java.net.ConnectException;
@@ -28,6 +30,7 @@ import java.util.TreeMap;
 import java.util.WeakHashMap;
 import java.util.function.UnaryOperator;
 import java.util.stream.Collectors;
+import org.springframework.aop.support.AopUtils;
 
 /**
  * Makes a Feign client send the XID, and roll the transaction back after a failed call. An attempt that is retried
@@ -145,19 +148,41 @@ public final class StrictCapability implements Capability {
                 request.requestTemplate());
     }
 
-    /** Notes a failure, which a fallback may hide from {@link #watch}. */
     @Override
     public Decoder enrich(Decoder decoder) {
-        return (response, type) -> {
+        return noteFailures(Decoder.class, decoder);
+    }
+
+    @Override
+    public ResponseInterceptor enrich(ResponseInterceptor interceptor) {
+        return noteFailures(ResponseInterceptor.class, interceptor);
+    }
+
+    /** Notes a status that Feign takes for an error, such as a redirect. Feign finds this method by reflection. */
+    public ErrorDecoder enrich(ErrorDecoder decoder) {
+        return (method, response) -> {
+            noteFailure("status " + response.status());
+            return decoder.decode(method, response);
+        };
+    }
+
+    /** By reflection, because a response interceptor has another method in each version of Feign. */
+    private static <T> T noteFailures(Class<T> type, T target) {
+        return type.cast(Proxies.implementing(type, (proxy, method, arguments) -> {
             try {
-                return decoder.decode(response, type);
-            } catch (IOException | RuntimeException error) {
-                if (LAST.get() != null) {
-                    LAST.get().hiddenFailure = describe(error);
-                }
+                return AopUtils.invokeJoinpointUsingReflection(target, method, arguments);
+            } catch (Exception error) {
+                noteFailure(describe(error));
                 throw error;
             }
-        };
+        }));
+    }
+
+    /** A fallback may hide the failure from {@link #watch}. */
+    private static void noteFailure(String failure) {
+        if (LAST.get() != null) {
+            LAST.get().hiddenFailure = failure;
+        }
     }
 
     @Override
