@@ -13,6 +13,7 @@ type Check =
   | "key without request"
   | "repeated lenient call"
   | "leak from withXid"
+  | "returned work"
   | "inner transaction awaits the response"
   | "unread stream";
 

@@ -68,7 +68,7 @@ export function currentPlace(): Place {
   if (isOrdinary(context)) return "local";
   if (isOutside(context)) return context.place;
   const scope = inheritedScope();
-  return scope?.late.outcome === "committed" ? "local" : scope;
+  return scope?.late.isOrdinary ? "local" : scope;
 }
 
 /** Unlike {@link currentScope}, also for late work that a commit has made ordinary. */

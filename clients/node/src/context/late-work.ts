@@ -27,6 +27,7 @@ export class LateWork {
   #learning: Promise<void> | undefined;
   #isUnreachable = false;
   #hasWarned = false;
+  #mayWrite = true;
 
   constructor(scope: Scope, source: DecisionSource) {
     this.#scope = scope;
@@ -36,6 +37,16 @@ export class LateWork {
   /** A commit counts once its rows are visible, and a rollback once its undo was awaited. */
   get outcome(): Outcome | "unknown" {
     return this.#outcome;
+  }
+
+  /** Whether its tasks run as in `local`. */
+  get isOrdinary(): boolean {
+    return this.#outcome === Outcome.COMMITTED && this.#mayWrite;
+  }
+
+  /** For a transaction whose result may run code later, which a commit must not let write. */
+  forbidWrites(): void {
+    this.#mayWrite = false;
   }
 
   /** Returns a promise only if a task must wait for the outcome, or ask for it. */
@@ -63,6 +74,8 @@ export class LateWork {
     const isUndecided = this.#outcome === Outcome.ACTIVE || this.#outcome === "unknown";
     let reason = this.#refusalReason;
     if (!isLate) reason = "its response is already streaming; do that first, or in afterCommit";
+    else if (!this.#mayWrite)
+      reason = "that transaction returned a lazy result, such as a stream; consume it inside";
     else if (origin === "withXid" && isUndecided)
       reason = blameChecks("its withXid has ended; await it there");
     const text =

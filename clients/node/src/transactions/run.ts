@@ -28,6 +28,7 @@ import { scopeToJoin } from "./joining.js";
 import { Key, type KeyOptions } from "./key.js";
 import { runHooks, runHooksLater } from "./outcome-hooks.js";
 import { forbidEnclosingRetries } from "./retry.js";
+import { confineLazyResult, refuseReturnedWork } from "./returned-work.js";
 
 const FIRST_PAUSE_MS = 20;
 const LONGEST_PAUSE_MS = 1000;
@@ -70,8 +71,13 @@ export async function runTransaction<T>(
   }
   const key = options.key == null ? undefined : new Key(name, options);
   signal?.throwIfAborted();
-  const body = (xid: string): T | Promise<Awaited<T>> =>
-    key ? key.recallOr(() => work(xid), signal) : work(xid);
+  const checked = async (xid: string): Promise<Awaited<T>> => {
+    const result = await work(xid);
+    refuseReturnedWork(name, work, result, outer !== undefined);
+    return result;
+  };
+  const body = (xid: string): Promise<Awaited<T>> =>
+    key ? key.recallOr(() => checked(xid), signal) : checked(xid);
   const run = (scope: Scope, context: Context = scope): Promise<Awaited<T>> =>
     unlessAborted(signal, () => awaitIn(context, () => body(scope.xid)));
 
@@ -169,6 +175,7 @@ function runJoined<T>(outer: Scope, name: string, run: () => Promise<T>, key?: K
 /** Runs the work, finishes the scope, and throws unless the transaction may commit. */
 async function runToEnd<T>(scope: Scope, run: (scope: Scope) => Promise<T>, key?: Key): Promise<T> {
   const result = await run(scope);
+  confineLazyResult(scope, result);
   const pending = await scope.work.closeAndCheck();
   if (pending === undefined) scope.checkConflict();
   if (key && (scope.rollbackReason ?? pending) === undefined) {

@@ -99,12 +99,17 @@ def decorate(function: Function, block: Callable[[], Any], name: str) -> Functio
         if refusal := refuses("decorated class", problem):
             raise TypeError(refusal)
 
+    def check(around: object, result: Any) -> Any:
+        # A transaction has further rules, and may replace the result.
+        own = getattr(around, "_check_result", None)
+        return own(result, function) if own else refuse_deferred(result, function, name)
+
     async def run_async(*args: Any, **kwargs: Any) -> Any:
-        async with block():
-            return refuse_deferred(await function(*args, **kwargs), function, name)
+        async with (around := block()):
+            return check(around, await function(*args, **kwargs))
 
     def run(*args: Any, **kwargs: Any) -> Any:
-        with block():
+        with (around := block()):
             result = function(*args, **kwargs)
             if inspect.iscoroutine(result):
                 result.close()
@@ -112,7 +117,7 @@ def decorate(function: Function, block: Callable[[], Any], name: str) -> Functio
                     f"the function returned a coroutine, which would run after {name} has ended; "
                     f"put @{name} directly above `async def`"
                 )
-            return refuse_deferred(result, function, name)
+            return check(around, result)
 
     wrapper = run_async if inspect.iscoroutinefunction(function) else run
     return cast(Function, functools.wraps(function)(wrapper))

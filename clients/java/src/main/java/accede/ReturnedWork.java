@@ -13,14 +13,25 @@ public final class ReturnedWork {
     /** Results that a framework runs later. By name, because a service may lack their jars. */
     private static final Set<String> FOR_LATER = Set.of("java.util.concurrent.Callable",
             "org.reactivestreams.Publisher", "org.springframework.web.context.request.async.WebAsyncTask");
+    private static final Set<String> PUBLISHERS = Set.of("org.reactivestreams.Publisher",
+            "java.util.concurrent.Flow$Publisher", "io.smallrye.mutiny.Uni",
+            "io.reactivex.rxjava3.core.ObservableSource", "io.reactivex.rxjava3.core.SingleSource",
+            "io.reactivex.rxjava3.core.MaybeSource", "io.reactivex.rxjava3.core.CompletableSource");
+    /** Publishers for which a subscription starts no work, such as that of {@code Mono.just}. */
+    private static final Set<String> WITHOUT_WORK = Set.of("reactor.core.Fuseable$ScalarCallable",
+            "java.util.concurrent.SubmissionPublisher", "java.net.http.HttpRequest$BodyPublisher");
 
     private ReturnedWork() {
     }
 
     /** Whether a value of this type is work that has not been started. */
     public static boolean isForLater(Class<?> type) {
-        return type != null && (FOR_LATER.contains(type.getName()) || isForLater(type.getSuperclass())
-                || Stream.of(type.getInterfaces()).anyMatch(ReturnedWork::isForLater));
+        return isAnyOf(FOR_LATER, type);
+    }
+
+    private static boolean isAnyOf(Set<String> names, Class<?> type) {
+        return type != null && (names.contains(type.getName()) || isAnyOf(names, type.getSuperclass())
+                || Stream.of(type.getInterfaces()).anyMatch(each -> isAnyOf(names, each)));
     }
 
     /** Returns why the named transaction should not commit, if its result is work that is yet to be done. */
@@ -36,6 +47,11 @@ public final class ReturnedWork {
     static <T, E extends Exception> Work<T, E> checking(String name, Work<T, E> work) {
         return () -> {
             T result = work.run();
+            // A publisher runs in the threads of its subscriber, where nothing could refuse its writes.
+            if (result != null && isAnyOf(PUBLISHERS, result.getClass()) && !isAnyOf(WITHOUT_WORK, result.getClass())) {
+                XidContext.rollBackOnly(name + " returned work that would run after its transaction; wait for the"
+                        + " publisher inside, as with block()");
+            }
             if (XidContext.scope().rollBackReason() == null) {
                 // In this order, so that a future which fails in between is seen by one of them.
                 unfinished(name, result).filter(complaint -> Checks.refuses("returned work", complaint))
