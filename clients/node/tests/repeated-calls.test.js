@@ -8,10 +8,10 @@ import { describe, test } from "node:test";
 import * as accede from "accede";
 import { afterCommit, instrumentAxios, instrumentFetch, middleware, transaction } from "accede";
 import axios from "axios";
-import express from "express";
 import fastify from "fastify";
 import Koa from "koa";
 
+import { EXPRESSES } from "./expresses.js";
 import { gate, heedlessFetch, rolledBack, serve, serveJoined, turnLevelOn } from "./support.js";
 
 const write = () => afterCommit(() => {});
@@ -26,13 +26,6 @@ const FRAMEWORKS = {
       join(request, response, async () => handle(await text(request), () => response.end())),
     );
   },
-  Express(t, handle) {
-    const app = express().use(middleware(), express.text(), middleware());
-    // eslint-disable-next-line no-unused-vars -- Express knows an error handler by its length.
-    app.use((error, _request, _response, _next) => assert.fail(error));
-    app.post("/", (request, response) => handle(request.body, () => response.end()));
-    return serve(t, app);
-  },
   async Fastify(t, handle) {
     const app = fastify({ forceCloseConnections: true });
     await app.register(accede.fastifyPlugin);
@@ -46,6 +39,15 @@ const FRAMEWORKS = {
     return serveJoined(t, app.callback());
   },
 };
+for (const [name, express, caught] of EXPRESSES) {
+  FRAMEWORKS[name] = (t, handle) => {
+    const app = express().use(middleware(), express.text(), middleware());
+    // eslint-disable-next-line no-unused-vars -- Express knows an error handler by its length.
+    app.use((error, _request, _response, _next) => assert.fail(error));
+    const route = caught((request, response) => handle(request.body, () => response.end()));
+    return serve(t, app.post("/", route));
+  };
+}
 
 // A refusal takes seconds, in which the coordinator waits for a release.
 describe("a repeat", { concurrency: true }, () => {

@@ -20,6 +20,7 @@ import fastify from "fastify";
 import Koa from "koa";
 import QueryStream from "pg-query-stream";
 
+import { EXPRESSES } from "./expresses.js";
 import {
   emails,
   fetchAndCommit,
@@ -57,16 +58,22 @@ const ORDERS = {
   "compression last": () => [middleware(), compression({ threshold: 0 })],
 };
 
-for (const [order, layers] of Object.entries(ORDERS)) {
-  test(`Express, ${order}: a response waits for the commit, and fails with it`, async (t) => {
+const STACKS = EXPRESSES.flatMap(([name, ...version]) =>
+  Object.entries(ORDERS).map(([order, layers]) => [`${name}, ${order}`, layers, ...version]),
+);
+
+for (const [order, layers, express, caught] of STACKS) {
+  const newApp = (...layers) => express().set("env", "test").use(layers);
+
+  test(`${order}: a response waits for the commit, and fails with it`, async (t) => {
     const pool = newPool(t);
-    const app = newApp(...layers()).get("/:kind", (request, response) =>
+    const route = caught((request, response) =>
       locally(pool, async (client) => {
         await client.query(INSERT, [`${order} ${request.params.kind}`]);
         response.status(201).cookie("a", "b").send(TEXT);
       }),
     );
-    const url = await serve(t, app);
+    const url = await serve(t, newApp(...layers()).get("/:kind", route));
     assert.equal(await ask(`${url}/slow`), `201 ${TEXT}`);
     const refusal = await fetchAndCommit(`${url}/bad`);
     assert.match(await refusal.text(), /must roll back: .*a bad customer/);
@@ -75,7 +82,7 @@ for (const [order, layers] of Object.entries(ORDERS)) {
     assert.deepEqual(await emails(order), [`${order} slow`]);
   });
 
-  test(`Express, ${order}: a 424 keeps the body of a rollback-only handler`, async (t) => {
+  test(`${order}: a 424 keeps the body of a rollback-only handler`, async (t) => {
     const app = newApp(...layers()).all("/", (_, response) => {
       rollBackOnly("asked");
       response.cookie("a", "b").set("cache-control", "max-age=60").json({ msg: "thé is sold out" });
@@ -93,7 +100,7 @@ for (const [order, layers] of Object.entries(ORDERS)) {
     assert.equal((await fetch(url, { ...inXid, method: "HEAD" })).status, 424);
   });
 
-  test(`Express, ${order}: piped bodies of any size arrive`, async (t) => {
+  test(`${order}: piped bodies of any size arrive`, async (t) => {
     const app = newApp(...layers()).get("/:bytes", (request, response) => {
       Readable.from(chunks(Number(request.params.bytes))).pipe(response.type("text"));
     });
@@ -103,11 +110,12 @@ for (const [order, layers] of Object.entries(ORDERS)) {
     }
   });
 
-  test(`Express, ${order}: an error after the response gives 424`, async (t) => {
-    const router = express.Router().get("/", async (_, response) => {
+  test(`${order}: an error after the response gives 424`, async (t) => {
+    const route = caught(async (_, response) => {
       response.send(TEXT);
       await Promise.reject(new Error("an afterthought"));
     });
+    const router = express.Router().get("/", route);
     assert.match(await ask(await serve(t, newApp(...layers(), router))), /^424 .*an afterthought/);
   });
 }

@@ -135,6 +135,18 @@ def test_a_call_is_repeated_only_until_it_has_written(send, caplog):
     assert accede.outcome(xid) is accede.Outcome.ROLLED_BACK
 
 
+def test_a_refusal_does_not_hide_the_error_of_a_grpc_handler(monkeypatch, caplog):
+    async def main():
+        async with grpc_server("aio") as address, aio.insecure_channel(address, OPTIONS) as channel:
+            metadata = [("x-accede-xid", accede.Coordinator().begin("caller")), (CALL, "a")]
+            return await channel.unary_unary("/test/run")(b"", metadata=metadata).code()
+
+    monkeypatch.setattr("accede._calls.response.Verdict._roll_back", lambda *_: "unconfirmed")
+    script[:] = [lambda: write() or fail()]
+    assert asyncio.run(main()) is grpc.StatusCode.ABORTED
+    assert "asked to fail" in caplog.text
+
+
 def test_an_invalid_id_is_a_bad_request(send):
     assert [send(XID, it)[0] for it in ("", "a b", "a" * 65, "a,b")] == [400] * 4
 

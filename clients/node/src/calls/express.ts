@@ -15,12 +15,12 @@ type Layer = Record<"handle" | "handleRequest" | "handle_request", Method>;
 /**
  * Reports the errors of Express's handlers. Express shows them only to later middleware, which
  * usually ignores them once a response has begun, so this hooks the class that calls each handler.
- * In a request with a call id, each handler's result also passes through `track`.
+ * In a request with a call id, `track` runs each handler.
  */
 export function watchExpressHandlers(
   { app }: Request,
   report: (response: ServerResponse, error: unknown) => Promise<unknown> | undefined,
-  track: (response: ServerResponse, result: unknown) => unknown,
+  track: (response: ServerResponse, handler: () => unknown) => unknown,
 ): void {
   const layer = (app?._router ?? app?.router)?.stack?.[0];
   if (!layer) return;
@@ -34,7 +34,7 @@ export function watchExpressHandlers(
       if (!scope) return proceed(...args);
       const [request, response, next] = args as [unknown, ServerResponse, (error: unknown) => void];
       const { handle } = self;
-      const value: Method = (...given) => track(response, handle(...given));
+      const value: Method = (...given) => track(response, () => handle(...given));
       // Express skips error handlers here, and knows them by their four parameters.
       const isTracked = scope.callId !== undefined && handle.length <= 3;
       const receiver: unknown = isTracked ? Object.create(self, { handle: { value } }) : self;

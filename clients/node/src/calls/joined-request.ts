@@ -3,6 +3,7 @@ import { messageOf, warn } from "../context/errors.js";
 import { Outcome } from "../context/outcome.js";
 import type { Scope } from "../context/scope.js";
 import { defaultCalls } from "../coordinator/client.js";
+import { runWatched } from "./handler-promise.js";
 import { CALL_HEADER, JOINED_HEADER, RETRYABLE_HEADER, WRITTEN_HEADER } from "./headers.js";
 import { CallPermit } from "./permit.js";
 
@@ -70,13 +71,16 @@ export class JoinedRequest {
     });
   }
 
-  /** Takes a handler's result. A timeout may have responded while the handler goes on to write. */
-  track(result: unknown): unknown {
-    if (!this.#permit || !(result instanceof Promise)) return result;
-    this.#runningHandlers++;
-    return result.finally(() => {
-      this.#runningHandlers--;
-      this.#releaseIfRepeatable();
+  /** Runs a handler. A timeout may have responded while the handler goes on to write. */
+  track(handler: () => unknown, onRejected?: (error: unknown) => void): unknown {
+    if (!this.#permit && !onRejected) return handler();
+    return runWatched(handler, {
+      onPending: () => this.#runningHandlers++,
+      onRejected,
+      onSettled: () => {
+        this.#runningHandlers--;
+        this.#releaseIfRepeatable();
+      },
     });
   }
 

@@ -65,7 +65,8 @@ export function middleware(options: MiddlewareOptions = {}): Middleware {
     const proceed = bound(context, () => void watchHandler(response, next));
     if (!starting) proceed();
     void starting?.then((mayRun) => {
-      if (mayRun) proceed();
+      // Outside the promise, which would turn an exception of the handler into a rejection.
+      if (mayRun) process.nextTick(proceed);
       // The buffered response turns this into 424.
       else if (!response.headersSent) response.writeHead(200).end();
     });
@@ -75,20 +76,17 @@ export function middleware(options: MiddlewareOptions = {}): Middleware {
 /** Runs a handler, and keeps the response from succeeding if it throws after responding. */
 export function watchHandler(response: Response, handler: () => unknown): unknown {
   if (!response[BUFFERED]) return handler();
-  const fail = (error: unknown): never => {
-    void reportError(response, error);
-    throw error;
-  };
+  const report = (error: unknown): void => void reportError(response, error);
   try {
-    const result = handler();
-    return result instanceof Promise ? track(response, result.catch(fail)) : result;
+    return response[BUFFERED].joined.track(handler, report);
   } catch (error) {
-    return fail(error);
+    report(error);
+    throw error;
   }
 }
 
-function track(response: Response, result: unknown): unknown {
-  return response[BUFFERED] ? response[BUFFERED].joined.track(result) : result;
+function track(response: Response, handler: () => unknown): unknown {
+  return response[BUFFERED] ? response[BUFFERED].joined.track(handler) : handler();
 }
 
 function reportError(response: Response, error: unknown): Promise<unknown> | undefined {

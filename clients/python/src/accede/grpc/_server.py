@@ -15,7 +15,7 @@ from .._calls.headers import MissingXidError, confirmation, read_headers
 from .._calls.permits import ask_permit, ask_permit_async, is_served_further_out
 from .._calls.response import Verdict, refusal_headers
 from .._context.checks import or_level
-from .._context.scope import Resumable, Scope, inherited_scope
+from .._context.scope import Resumable, Scope, inherited_scope, log
 from .._errors import InvalidXidError
 from ._status import BufferedStatus
 
@@ -204,10 +204,14 @@ class _Ending(Verdict):
     def conclude(self, refusal: str | None) -> tuple[grpc.StatusCode, str] | None:
         """Returns the arguments for `abort`, if the call must end with that."""
         self.status.add_trailers(self.marks)
+        error = None if self.status.aborted_with else self._error
         if refusal is not None:
+            if error:
+                # gRPC would have logged it.
+                log.error("%s failed", self.scope.request, exc_info=error)
             return grpc.StatusCode.ABORTED, refusal
-        if self._error and not self.status.aborted_with:
-            raise self._error
+        if error:
+            raise error
         return self.status.aborted_with
 
 

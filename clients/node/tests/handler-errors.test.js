@@ -1,0 +1,64 @@
+// The middleware watches handlers, which must neither add nor hide an error of the process.
+
+import assert from "node:assert/strict";
+import { execFile } from "node:child_process";
+import { test } from "node:test";
+import { promisify } from "node:util";
+
+import { transaction } from "accede";
+
+/** Prints the events of the process during three requests: plain, with an XID, and with an id too. */
+const program = (listener) => `
+  import { once } from "node:events";
+  import { createServer } from "node:http";
+  import { setTimeout as sleep } from "node:timers/promises";
+  import { middleware } from "accede";
+
+  const join = middleware();
+  const fail = async (request, response) => {
+    await sleep(1);
+    response.writeHead(409).end();
+    throw new Error("sold out");
+  };
+  const handled = (...args) => {
+    const result = fail(...args);
+    result.catch(() => {});
+    return result;
+  };
+  const throwing = (request, response) => {
+    response.writeHead(409).end();
+    throw new Error("sold out");
+  };
+  const bare = (handle) => (request, response) => join(request, response, () => handle(request, response));
+  const app = async (name, handle) => (await import(name)).default().use(join).post("/", handle);
+
+  const server = createServer(${listener}).listen(0, "127.0.0.1");
+  await once(server, "listening");
+  let events;
+  for (const event of ["unhandledRejection", "uncaughtException"]) process.on(event, () => events.push(event));
+  const xid = { "x-accede-xid": process.argv[1] };
+  for (const headers of [{}, xid, { ...xid, "x-accede-call": "1" }]) {
+    events = [];
+    // An exception breaks the parser of its connection.
+    const request = { method: "POST", headers: { ...headers, connection: "close" } };
+    await fetch("http://127.0.0.1:" + server.address().port, request).catch(() => {});
+    await sleep(20);
+    console.log(events.join());
+  }
+  process.exit();
+`;
+
+for (const [listener, event] of [
+  ['await app("express4", handled)', ""],
+  ['await app("express4", fail)', "unhandledRejection"],
+  ['await app("express", fail)', ""],
+  ["bare(handled)", ""],
+  ["bare(fail)", "unhandledRejection"],
+  ["bare(throwing)", "uncaughtException"],
+]) {
+  test(`${listener} causes ${event || "no event"}, with and without a transaction`, async () => {
+    const args = ["--input-type=module", "--eval", program(listener)];
+    const run = (xid) => promisify(execFile)("node", [...args, xid], { cwd: import.meta.dirname });
+    assert.equal((await transaction("test", run)).stdout, `${event}\n`.repeat(3));
+  });
+}
