@@ -81,11 +81,18 @@ func (s Server) serve(ctx context.Context, method string, handle func(context.Co
 	// This stays true if the handler panics, which an outer interceptor may turn into any status.
 	isRollBackOnly := len(incoming.Get(accede.Header)) > 0
 	var joined *scope.Scope
+	var served *confirming
 	hasPanicked := true
 	defer func() {
 		// These only fail if the call is over.
 		if joined.HasXID() {
-			joined.Report(hasPanicked || result != nil, func(name, value string) {
+			hasFailed := hasPanicked || result != nil
+			// The caller's retry policy applies only to an error without a header.
+			if hasFailed && joined.IsRepeatHarmless() {
+				served.confirm(grpc.SetTrailer)
+			}
+			served.confirm(grpc.SetHeader)
+			joined.Report(hasFailed, func(name, value string) {
 				_ = grpc.SetTrailer(ctx, metadata.Pairs(name, value))
 			})
 			isRollBackOnly = isRollBackOnly && !(hasPanicked && joined.MayBeRepeated())
@@ -98,8 +105,8 @@ func (s Server) serve(ctx context.Context, method string, handle func(context.Co
 	err := accede.Middleware(s).Serve(ctx, http.Header(incoming), func(ctx context.Context) error {
 		if joined = scope.From(ctx); joined.HasXID() {
 			joined.Name = "the gRPC call " + method
-			// This only fails if an outer interceptor has sent the header.
-			joined.Confirm(func(name, value string) { _ = grpc.SetHeader(ctx, metadata.Pairs(name, value)) })
+			served = &confirming{Context: ctx, joined: joined}
+			ctx = served
 		}
 		if failure = handle(ctx); failure == nil {
 			return nil
@@ -126,12 +133,18 @@ type serverStream struct {
 
 func (s *serverStream) Context() context.Context { return s.ctx }
 
+func (s *serverStream) SendHeader(header metadata.MD) error {
+	confirmBeforeSending(s.ctx)
+	return s.ServerStream.SendHeader(header)
+}
+
 // SendMsg vouches for the local transactions that are open. For later ones, the handler can still
 // report an error.
 func (s *serverStream) SendMsg(message any) error {
 	if current := scope.From(s.ctx); current.HasXID() {
 		current.Promise(scope.Now())
 	}
+	confirmBeforeSending(s.ctx)
 	err := s.ServerStream.SendMsg(message)
 	if err == nil {
 		s.hasSent.Store(true)

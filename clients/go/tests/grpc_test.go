@@ -1,9 +1,11 @@
 package tests
 
 import (
+	"cmp"
 	"context"
 	"io"
 	"net"
+	"sync/atomic"
 	"testing"
 
 	"accede"
@@ -196,5 +198,51 @@ func TestGRPCLenientClientHonorsRollbackOnly(t *testing.T) {
 			call(ctx, client)
 			return nil
 		}), "requested a rollback")
+	}
+}
+
+func TestGRPCRetryPolicyRepeatsOnlyACallThatHadNoEffect(t *testing.T) {
+	policy := grpc.WithDefaultServiceConfig(`{"methodConfig": [{"name": [{}], "retryPolicy": {"maxAttempts": 2,
+		"initialBackoff": "0.001s", "maxBackoff": "0.001s", "backoffMultiplier": 1, "retryableStatusCodes": ["UNAVAILABLE"]}}]}`)
+	for name, call := range grpcCalls {
+		for _, level := range []string{"0", "1"} {
+			t.Run(name+" at level "+level, func(t *testing.T) {
+				t.Setenv("ACCEDE_SAFETY", level)
+				run := func(first func(context.Context)) (int32, error) {
+					var attempts atomic.Int32
+					conn := dial(t, accedegrpc.Server{}, accedegrpc.Client{}, func(ctx context.Context, respond func()) error {
+						if attempts.Add(1) == 1 {
+							first(ctx)
+							return status.Error(codes.Unavailable, "")
+						}
+						respond()
+						return nil
+					}, policy)
+					err := accede.Transaction(t.Context(), "retries", func(ctx context.Context) error {
+						return call(ctx, pb.NewTestServiceClient(conn))
+					})
+					return attempts.Load(), err
+				}
+				attempts, err := run(func(ctx context.Context) { grpc.SetTrailer(ctx, metadata.Pairs("cause", "busy")) })
+				check(t, err)
+				equal(t, attempts, 2)
+				attempts, err = run(func(ctx context.Context) { accede.AfterCommit(ctx, nothing) })
+				equal(t, status.Code(err), codes.Unavailable)
+				equal(t, attempts, 1)
+			})
+		}
+	}
+}
+
+func TestGRPCHandlerMaySendItsOwnHeader(t *testing.T) {
+	t.Setenv("ACCEDE_SAFETY", "1")
+	conn := dial(t, accedegrpc.Server{}, accedegrpc.Client{}, func(ctx context.Context, respond func()) error {
+		defer respond()
+		return cmp.Or(grpc.SetSendCompressor(ctx, "identity"), grpc.SendHeader(ctx, metadata.Pairs("shop", "open")))
+	})
+	for _, call := range grpcCalls {
+		check(t, accede.Transaction(t.Context(), "greets", func(ctx context.Context) error {
+			return call(ctx, pb.NewTestServiceClient(conn))
+		}))
 	}
 }

@@ -293,6 +293,27 @@ def test_the_hidden_retries_of_urllib3_and_aiohttp_repeat_the_id(level):
     assert [ids.count(it) for it in ids] == [1, 2, 2] * 2
 
 
+@pytest.mark.parametrize("kind", ["sync", "stream", "aio"])
+def test_a_retry_policy_repeats_a_grpc_call_that_had_no_effect(kind, level):
+    policy = {"maxAttempts": 2, "initialBackoff": "0.01s", "maxBackoff": "0.01s"}
+    policy |= {"backoffMultiplier": 1, "retryableStatusCodes": ["UNKNOWN"]}
+    config = {"methodConfig": [{"name": [{}], "retryPolicy": policy}]}
+    options = [*OPTIONS, ("grpc.service_config", json.dumps(config))]
+
+    @accede.transaction("test")
+    def call(address):
+        with accede.grpc.install(grpc.insecure_channel(address, options)) as channel:
+            list(channel.unary_stream("/test/run")(b""))
+
+    async def main():
+        async with grpc_server(kind) as address:
+            await asyncio.to_thread(call, address)
+
+    script[:] = fail, write
+    asyncio.run(main())
+    assert not script
+
+
 @pytest.mark.parametrize("kind", ["sync", "aio"])
 def test_grpc_clients_send_an_id_above_their_retries_and_need_its_echo(kind, level, monkeypatch):
     policy = {"maxAttempts": 2, "initialBackoff": "0.01s", "maxBackoff": "0.01s"}

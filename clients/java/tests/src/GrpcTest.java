@@ -417,6 +417,22 @@ class GrpcTest {
 
     @Test
     @Tag("level")
+    void retryPolicyRepeatsACallThatHadNoEffect() throws Exception {
+        var runs = new AtomicInteger();
+        serve(new XidServerInterceptor(), (name, response) -> {
+            if (runs.incrementAndGet() == 1) {
+                response.onError(Status.DATA_LOSS.asException());
+            } else {
+                rows.insert(name);
+                respond(response, "ok");
+            }
+        });
+        assertEquals("ok", Support.ACCEDE.transaction("calls", () -> call(STRICT, "second")));
+        rows.expect("second");
+    }
+
+    @Test
+    @Tag("level")
     void levelMakesClientsStrictAndCallsWithoutAnXidLocal() throws Exception {
         serve(new XidServerInterceptor(), (name, response) -> {
             if (name.equals("local")) {
