@@ -3,12 +3,15 @@ package tests
 import (
 	"cmp"
 	"context"
+	"net"
 	"testing"
 
 	"accede"
 	"accede/accedepgx"
+	"accede/accedesql"
 
 	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/stdlib"
 	"github.com/jackc/pgx/v5/tracelog"
 )
 
@@ -91,4 +94,24 @@ func TestOpenReadOrEndedWriteDoesNotPreventTheCommit(t *testing.T) {
 	must(held.Exec(t.Context(), "COMMIT"))
 	equal(t, traced, true)
 	rows.expect("kept")
+}
+
+func TestLostProxyIsNotBlamedOnTheApplication(t *testing.T) {
+	config := must(pgx.ParseConfig(requiredURL()))
+	var socket net.Conn
+	config.DialFunc = func(ctx context.Context, network, address string) (_ net.Conn, err error) {
+		socket, err = new(net.Dialer).DialContext(ctx, network, address)
+		return socket, err
+	}
+	db, rows := accedesql.OpenDB(stdlib.GetConnector(*config)), newCustomers(t)
+	defer db.Close()
+	conn := must(db.Conn(t.Context()))
+	defer conn.Close()
+	rolledBack(t, accede.Transaction(t.Context(), "cut off", func(ctx context.Context) error {
+		for _, statement := range []string{"BEGIN", "INSERT INTO customer (email) VALUES ('" + rows.email("undone") + "')", "COMMIT"} {
+			must(conn.ExecContext(ctx, statement))
+		}
+		return socket.Close()
+	}), "check that the proxy is running")
+	rows.expect()
 }

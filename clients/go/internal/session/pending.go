@@ -22,6 +22,8 @@ const (
 		"commit it, or roll it back before you respond"
 )
 
+var errFailedOpen = errors.New(failedOpen)
+
 var errWroteBefore = refusal{readOnlyTransaction,
 	"refused a write, because its local transaction had written before the global one began" + remedy}
 
@@ -47,8 +49,11 @@ func (s *Session) Pending(of *scope.Scope, streaming bool) string {
 	case s.status == Failed:
 		return failedOpen
 	}
-	if written, err := s.hasWritten(); err != nil {
+	if written, err := s.hasWritten(); errors.Is(err, errFailedOpen) || s.failure() != nil {
 		return failedOpen
+	} else if err != nil {
+		return "accede proxy did not say whether a local transaction was still open: " + err.Error() +
+			"; check that the proxy is running"
 	} else if written {
 		return stillOpen
 	}
@@ -121,7 +126,7 @@ func (s *Session) hasWritten() (bool, error) {
 	defer cancel()
 	state, err := s.conn.Value(ctx, stateQuestion)
 	if state == "failed" {
-		err = errors.New(failedOpen)
+		err = errFailedOpen
 	}
 	return state == "written", err
 }
