@@ -41,7 +41,8 @@ func StrictHandler(next http.Handler) http.Handler { return Middleware{Strict: t
 // transactions, and with 503 if the time runs out at the gate of a connection pool.
 //
 // A request that may write and has a [CallHeader] runs only if the coordinator confirms that no earlier
-// attempt of that call can have written. Otherwise the response is 424.
+// attempt of that call can have written. Otherwise the response is 424. The handler sees another id in that
+// header, so that it can pass the request on.
 //
 // Under an XID, it holds the response until next has returned. It replaces a success by 424 if work is
 // still pending, a write was lost after the response was written, the transaction is rollback-only,
@@ -89,10 +90,19 @@ func (m Middleware) Handler(next http.Handler) http.Handler {
 		if err := s.PoolUser.Reserve(ctx); err != nil {
 			http.Error(held, err.Error(), http.StatusServiceUnavailable)
 		} else {
-			next.ServeHTTP(held, r.WithContext(ctx))
+			next.ServeHTTP(held, withOnwardCallID(r.WithContext(ctx), s))
 		}
 		returned = true
 	})
+}
+
+// withOnwardCallID changes a shallow copy of the request.
+func withOnwardCallID(r *http.Request, s *scope.Scope) *http.Request {
+	if s.CallID != "" {
+		r.Header = r.Header.Clone()
+		r.Header.Set(CallHeader, s.OnwardCallID())
+	}
+	return r
 }
 
 // Serve runs one request or message of a server that does not use net/http. Respond after it has

@@ -72,6 +72,7 @@ func (h *heldResponse) WriteHeader(status int) {
 		}
 	default:
 		h.status, h.header = status, h.Header().Clone()
+		h.scope.NotePassedOn(h.header.Values)
 		// Again, because a handler that forwards the request adds the headers of the next service.
 		h.scope.Confirm(h.header.Set)
 		if status < http.StatusBadRequest {

@@ -105,7 +105,7 @@ func (s Server) serve(ctx context.Context, method string, handle func(context.Co
 	err := accede.Middleware(s).Serve(ctx, http.Header(incoming), func(ctx context.Context) error {
 		if joined = scope.From(ctx); joined.HasXID() {
 			joined.Name = "the gRPC call " + method
-			served = &confirming{Context: ctx, joined: joined}
+			served = &confirming{Context: withOnwardCallID(ctx, joined), joined: joined}
 			ctx = served
 		}
 		if failure = handle(ctx); failure == nil {
@@ -123,6 +123,16 @@ func (s Server) serve(ctx context.Context, method string, handle func(context.Co
 		return status.Error(codes.InvalidArgument, err.Error())
 	}
 	return status.Error(codes.Aborted, err.Error())
+}
+
+func withOnwardCallID(ctx context.Context, joined *scope.Scope) context.Context {
+	if joined.CallID == "" {
+		return ctx
+	}
+	// This is a copy.
+	incoming, _ := metadata.FromIncomingContext(ctx)
+	incoming.Set(accede.CallHeader, joined.OnwardCallID())
+	return metadata.NewIncomingContext(ctx, incoming)
 }
 
 type serverStream struct {

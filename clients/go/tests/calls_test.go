@@ -23,6 +23,7 @@ import (
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/credentials/insecure"
 	pb "google.golang.org/grpc/interop/grpc_testing"
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
@@ -257,4 +258,39 @@ func TestCoordinatorLearnsWhichProcessCalls(t *testing.T) {
 	useLevel(t)
 	t.Setenv("OTEL_SERVICE_NAME", strings.Repeat("é&", 51))
 	expect("1", strings.Repeat("é&", 50))
+}
+
+func TestRequestThatIsPassedOnRunsOnceInEachService(t *testing.T) {
+	var runs atomic.Int32
+	last := startServer(t, accede.Handler(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
+		runs.Add(1)
+		leaveHook(r.Context())
+	})))
+	first := accede.Handler(httputil.NewSingleHostReverseProxy(must(url.Parse(last))))
+	rollBack(t, func(ctx context.Context) error {
+		request := must(http.NewRequest("POST", startServer(t, first), nil))
+		accede.SetHeaders(ctx, request.Header)
+		request.Header.Set(accede.CallHeader, "a")
+		for _, want := range []int{http.StatusOK, http.StatusFailedDependency} {
+			response := must(http.DefaultClient.Do(request))
+			response.Body.Close()
+			equal(t, response.StatusCode, want)
+			equal(t, strings.Join(response.Header.Values(accede.CallHeader), ","), "a")
+			equal(t, response.Header.Get("x-accede-written"), "1")
+		}
+		return nil
+	})
+	equal(t, runs.Load(), 1)
+}
+
+func TestGRPCCallThatIsPassedOnRunsInEachService(t *testing.T) {
+	useLevel(t)
+	last := dial(t, accedegrpc.Server{}, accedegrpc.Client{}, func(ctx context.Context, _ func()) error { return leaveHook(ctx) })
+	unhooked := must(grpc.NewClient(last.Target(), grpc.WithTransportCredentials(insecure.NewCredentials())))
+	defer unhooked.Close()
+	first := dial(t, accedegrpc.Server{}, accedegrpc.Client{}, func(ctx context.Context, _ func()) error {
+		incoming, _ := metadata.FromIncomingContext(ctx)
+		return grpcCalls["unary"](metadata.NewOutgoingContext(ctx, incoming), pb.NewTestServiceClient(unhooked))
+	})
+	check(t, inTransaction(t, func(ctx context.Context) error { return grpcCalls["unary"](ctx, pb.NewTestServiceClient(first)) })())
 }

@@ -331,3 +331,13 @@ test("a repeat of a call that has written and succeeded does not run", async (t)
   });
   assert.equal(unary.mock.callCount(), 1);
 });
+
+test("a call that is passed on with its metadata runs in both services", async (t) => {
+  turnLevelOn(t);
+  const last = await connect(t, { unary: (_, respond) => respond(null, "taken") });
+  const interceptors = [(options, next) => new grpc.InterceptingCall(next(options))];
+  const unary = ({ request, metadata }, respond) =>
+    last.client.unary(request, metadata, { interceptors }, respond);
+  const shop = await connect(t, { unary }, { layers: 2 });
+  assert.equal(await transaction("test", () => shop.unary("x")), "taken");
+});

@@ -2,6 +2,7 @@
 
 import assert from "node:assert/strict";
 import { randomUUID } from "node:crypto";
+import { request as send } from "node:http";
 import { text } from "node:stream/consumers";
 import { describe, test } from "node:test";
 
@@ -17,6 +18,8 @@ import { gate, heedlessFetch, rolledBack, serve, serveJoined, turnLevelOn } from
 const write = () => afterCommit(() => {});
 const attempt = (url, id, body) =>
   heedlessFetch(url, { method: "POST", headers: { "x-accede-call": id }, body });
+const pairsOf = (raw) =>
+  Object.fromEntries(raw.flatMap((name, index) => (index % 2 ? [] : [[name, raw[index + 1]]])));
 
 /** Each serves `handle(body, respond)` behind two layers of the middleware, if it can have two. */
 const FRAMEWORKS = {
@@ -86,6 +89,29 @@ describe("a repeat", { concurrency: true }, () => {
         assert.equal((await attempt(url, id, "x")).status, 200);
         assert.equal((await attempt(url, id, "x")).status, 424);
       });
+    });
+  }
+
+  for (const form of ["headers", "rawHeaders"]) {
+    test(`is refused behind a service that passes its ${form} on, and the first is not`, async (t) => {
+      const handle = t.mock.fn((_, response) => write().then(() => response.end()));
+      const last = await serveJoined(t, handle);
+      const url = await serveJoined(t, (request, response) => {
+        const headers = form === "headers" ? request.headers : pairsOf(request.rawHeaders);
+        const passed = send(last, { method: "POST", headers }, (answer) =>
+          answer.pipe(response.writeHead(answer.statusCode, answer.headers)),
+        );
+        request.pipe(passed);
+      });
+      const id = randomUUID();
+      await rolledBack(async () => {
+        for (const expected of [200, 424]) {
+          const { status, headers } = await attempt(url, id, "x");
+          const seen = [headers.get("x-accede-call"), headers.get("x-accede-written")];
+          assert.deepEqual([status, ...seen], [expected, id, "1"]);
+        }
+      });
+      assert.equal(handle.mock.callCount(), 1);
     });
   }
 

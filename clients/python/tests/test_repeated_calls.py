@@ -25,9 +25,11 @@ import accede.httpx
 import accede.requests
 import accede.wsgi
 from accede._calls import permits
+from accede._calls.headers import onward_call_id
 from accede._context.scope import current_scope
 
 CALL, JOINED, MARK = "x-accede-call", "x-accede-joined", "x-accede-rollback-only"
+WRITTEN = "x-accede-written"
 OPTIONS = [("grpc.enable_http_proxy", 0)]
 script = []
 """What the next handlers do."""
@@ -133,6 +135,57 @@ def test_a_call_is_repeated_only_until_it_has_written(send, caplog):
     assert (status, headers[MARK], script) == (424, "1", [fail])
     assert f"did not run in transaction {xid}" in caplog.text
     assert accede.outcome(xid) is accede.Outcome.ROLLED_BACK
+
+
+@pytest.mark.parametrize("kind", ["wsgi", "asgi", "django"])
+def test_a_request_that_is_passed_on_runs_once_in_each_service(kind, monkeypatch):
+    def post(url, call_id):
+        headers = {"x-accede-xid": xid, CALL: call_id}
+        return httpx.post(f"{url}/scripted/passing", headers=headers, trust_env=False)
+
+    def pass_on(call_id):
+        response = post(last, call_id)
+        return response.status_code, {it: response.headers[it] for it in (CALL, WRITTEN)}
+
+    def pass_on_wsgi(environ, start_response):
+        status, headers = pass_on(environ["HTTP_X_ACCEDE_CALL"])
+        start_response(f"{status} Passed", list(headers.items()))
+        return []
+
+    async def pass_on_asgi(request, *channels):
+        call_id = dict(request["headers"])[CALL.encode()].decode()
+        await Response(None, *pass_on(call_id))(request, *channels)
+
+    def pass_on_django(handler, request):
+        status, headers = pass_on(request.headers[CALL])
+        return HttpResponse(status=status, headers=headers)
+
+    monkeypatch.setattr("django.core.handlers.base.BaseHandler._get_response", pass_on_django)
+    servers = {
+        "wsgi": lambda: wsgi_server(accede.wsgi.XidMiddleware(pass_on_wsgi)),
+        "asgi": lambda: asgi_server(accede.asgi.XidMiddleware(pass_on_asgi)),
+        "django": SERVERS["django-wsgi"],
+    }
+    xid, script[:] = accede.Coordinator().begin("caller"), [write]
+    with SERVERS["wsgi"]() as last, servers[kind]() as first:
+        for status in (200, 424):
+            response = post(first, "a")
+            seen = response.status_code, response.headers[CALL], response.headers[WRITTEN]
+            assert seen == (status, "a", "1")
+    assert not script
+
+
+@pytest.mark.parametrize("kind", ["sync", "aio"])
+def test_a_grpc_handler_sees_an_id_that_it_can_pass_on(kind):
+    async def main():
+        async with grpc_server(kind) as address, aio.insecure_channel(address, OPTIONS) as channel:
+            call = channel.unary_unary("/test/run")
+            onward = (await call(b"", metadata=[("x-accede-xid", xid), (CALL, "a")])).decode()
+            await call(b"", metadata=[("x-accede-xid", xid), (CALL, onward)])
+
+    xid, script[:] = accede.Coordinator().begin("caller"), [write, write]
+    asyncio.run(main())
+    accede.Coordinator().roll_back(xid, "done")
 
 
 def test_a_refusal_does_not_hide_the_error_of_a_grpc_handler(monkeypatch, caplog):
@@ -340,7 +393,7 @@ def test_grpc_clients_send_an_id_above_their_retries_and_need_its_echo(kind, lev
                 first = await call(address, write)
                 second = await call(address, fail_once, write)
             assert re.fullmatch("[0-9a-f]{16}", first)
-            assert failed == [second] != [first]
+            assert list(map(onward_call_id, failed)) == [second] != [first]
             monkeypatch.setattr("accede.grpc._server.confirmation", lambda it: [(JOINED, it.xid)])
             with pytest.raises(accede.UsageError, match="upgrade the called service"):
                 await accede.transaction("test")(call)(address, write)

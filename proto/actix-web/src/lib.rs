@@ -23,8 +23,8 @@ use std::{
 use accede_link::{
     context::{TransactionContext, sync_scope},
     propagate::{
-        Admitted, CALL_HEADER, CONTEXT_HEADER, DEADLINE_HEADER, Ending, Refusal, WithoutXid,
-        XID_HEADER, XID_HEADER_SEATA,
+        Admitted, CALL_HEADER, CONTEXT_HEADER, DEADLINE_HEADER, Ending, Refusal, WRITTEN_HEADER,
+        WithoutXid, XID_HEADER, XID_HEADER_SEATA,
     },
 };
 use actix_web::{
@@ -33,7 +33,7 @@ use actix_web::{
     dev::{Service, ServiceRequest, ServiceResponse, Transform, forward_ready},
     http::{
         StatusCode,
-        header::{CONTENT_TYPE, ContentType, HeaderName, HeaderValue},
+        header::{CONTENT_TYPE, ContentType, HeaderMap, HeaderName, HeaderValue},
     },
     web::Bytes,
 };
@@ -112,11 +112,15 @@ where
 
     forward_ready!(inner);
 
-    fn call(&self, request: ServiceRequest) -> Self::Future {
+    fn call(&self, mut request: ServiceRequest) -> Self::Future {
         let mut admitted = match admit(&request, self.without_xid) {
             Ok(admitted) => admitted,
             Err(refusal) => return Box::pin(ready(Ok(request.into_response(refuse(&refusal))))),
         };
+        if let Some(Ok(id)) = admitted.onward_call_id().map(HeaderValue::try_from) {
+            let name = HeaderName::from_static(CALL_HEADER);
+            request.headers_mut().insert(name, id);
+        }
         let (inner, permission) = (Arc::clone(&self.inner), admitted.permission());
         Box::pin(async move {
             let may_run = OptionFuture::from(permission).await != Some(false);
@@ -127,6 +131,7 @@ where
                     .map_into_boxed_body(),
                 false => request.into_response(HttpResponse::Ok()),
             };
+            admitted.note_passed_on(&convert(response.headers(), &[CALL_HEADER, WRITTEN_HEADER]));
             let verdict = admitted.conclude(Ending::of_status(response.status().as_u16()));
             let mut response =
                 response.map_body(|_, body| ScopedBody(body, admitted.context).boxed());
@@ -151,25 +156,31 @@ where
 /// Reads the request's transaction. The method and headers are converted first, because actix-web
 /// has its own versions of the HTTP types.
 fn admit(request: &ServiceRequest, without_xid: WithoutXid) -> Result<Admitted, Refusal> {
-    let mut headers = http::HeaderMap::new();
-    for name in [
+    let names = [
         XID_HEADER,
         XID_HEADER_SEATA,
         DEADLINE_HEADER,
         CONTEXT_HEADER,
         CALL_HEADER,
-    ] {
-        let values = request.headers().get_all(name);
-        for value in values.flat_map(|value| http::HeaderValue::from_bytes(value.as_bytes())) {
-            headers.append(name, value);
-        }
-    }
+    ];
+    let headers = convert(request.headers(), &names);
     let method = request
         .method()
         .as_str()
         .parse()
         .unwrap_or(http::Method::POST);
     Admitted::read((&method, request.path()), &headers, without_xid)
+}
+
+fn convert(given: &HeaderMap, names: &[&'static str]) -> http::HeaderMap {
+    let mut headers = http::HeaderMap::new();
+    for &name in names {
+        let values = given.get_all(name);
+        for value in values.flat_map(|value| http::HeaderValue::from_bytes(value.as_bytes())) {
+            headers.append(name, value);
+        }
+    }
+    headers
 }
 
 fn refuse(refusal: &Refusal) -> HttpResponse {

@@ -37,7 +37,14 @@ fn routes(config: &mut web::ServiceConfig) {
             .content_type("text/csv")
             .body(if is_empty { "" } else { "of the handler" })
     };
+    let passes_on = async |request: actix_web::HttpRequest| {
+        let id = request.headers().get(CALL_HEADER).expect("a call id");
+        let mut response = HttpResponse::Ok();
+        response.insert_header((CALL_HEADER, id));
+        response.body(format!("is own: {}", id == "a"))
+    };
     config
+        .route("/passes-on", web::route().to(passes_on))
         .route("/mirror", web::route().to(mirror))
         .route("/stream", web::route().to(stream))
         .route("/dooms/{status}", web::route().to(dooms));
@@ -70,7 +77,10 @@ fn requests_run_in_their_transactions_or_are_refused() -> io::Result<()> {
         let own = &*format!("x-accede-xid: {XID}\r\n");
         let seata = XID.parse::<accede_proto::Xid>().expect("an XID").to_seata();
         let (without_deadline, with_deadline) = (&*format!("{XID} false"), &*format!("{XID} true"));
+        let call = &*format!("{own}x-accede-call: a\r\n");
         for (line, headers, status, text) in [
+            ("GET /plain/passes-on", call, 200, "is own: false"),
+            ("GET /plain/passes-on", call, 200, "x-accede-call: a\r\n"),
             ("POST /plain/mirror", own, 200, without_deadline),
             // The next request on the same server thread does not inherit the previous request's
             // transaction.

@@ -1,6 +1,8 @@
 package scope
 
 import (
+	"crypto/sha256"
+	"encoding/hex"
 	"errors"
 	"fmt"
 	"math/rand/v2"
@@ -27,6 +29,20 @@ func (s *Scope) Confirm(set func(name, value string)) {
 	set(JoinedHeader, s.Hex())
 	if s.CallID != "" {
 		set(CallHeader, s.CallID)
+	}
+}
+
+// OnwardCallID is the id that the application sees in place of its caller's. A request that it passes on is then a
+// call of its own, whose repeats still share an id.
+func (s *Scope) OnwardCallID() string {
+	digest := sha256.Sum256([]byte(s.CallID))
+	return hex.EncodeToString(digest[:8])
+}
+
+// NotePassedOn takes the headers of a handler's response, which may be those of a service that it passed the request to.
+func (s *Scope) NotePassedOn(values func(header string) []string) {
+	if s.CallID != "" && hasValue(values(WrittenHeader), "1") && hasValue(values(CallHeader), s.OnwardCallID()) {
+		s.NoteWrite()
 	}
 }
 

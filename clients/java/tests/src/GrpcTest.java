@@ -48,6 +48,7 @@ import java.util.concurrent.Future;
 import java.util.concurrent.LinkedBlockingQueue;
 import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.concurrent.atomic.AtomicInteger;
+import java.util.concurrent.atomic.AtomicReference;
 import org.junit.jupiter.api.AfterEach;
 import org.junit.jupiter.api.Tag;
 import org.junit.jupiter.api.Test;
@@ -429,6 +430,23 @@ class GrpcTest {
         });
         assertEquals("ok", Support.ACCEDE.transaction("calls", () -> call(STRICT, "second")));
         rows.expect("second");
+    }
+
+    @Test
+    @Tag("level")
+    void callThatIsPassedOnWithItsMetadataRunsInEachService() throws Exception {
+        var seen = new AtomicReference<Metadata>();
+        var recording = new ServerInterceptor() {
+            @Override
+            public <Q, R> ServerCall.Listener<Q> interceptCall(
+                    ServerCall<Q, R> call, Metadata headers, ServerCallHandler<Q, R> next) {
+                seen.set(headers);
+                return next.startCall(call, headers);
+            }
+        };
+        serve(List.of(new XidServerInterceptor(), recording), false, (name, response) -> respond(response,
+                name.equals("last") ? name : call(MetadataUtils.newAttachHeadersInterceptor(seen.get()), "last")));
+        assertEquals("last", Support.ACCEDE.transaction("calls", () -> call(STRICT, "first")));
     }
 
     @Test

@@ -55,6 +55,7 @@ class RepeatedCallsTest {
             RUNS.incrementAndGet();
             switch (request.getPathInfo().substring(1)) {
                 case "writes" -> write();
+                case "passes-on" -> passOn(request, response);
                 case "marks" -> XidContext.rollBackOnly("asked");
                 case "throws" -> throw new IllegalStateException("sold out");
                 case "forwards" -> request.getRequestDispatcher("/any/reads").forward(request, response);
@@ -71,6 +72,19 @@ class RepeatedCallsTest {
                 }
                 default -> { }
             }
+        }
+
+        /** To the same route, where a query makes the second service write. */
+        private static void passOn(HttpServletRequest request, HttpServletResponse response) throws ServletException {
+            if (request.getQueryString() != null) {
+                write();
+                return;
+            }
+            var passed = request("POST", "passes-on?last").header(Xid.HEADER, request.getHeader(Xid.HEADER))
+                    .header(StrictCall.ID_HEADER, request.getHeaders("X-Accede-Call").nextElement());
+            var answer = HTTP.sendAsync(passed.build(), BodyHandlers.discarding()).join();
+            response.setStatus(answer.statusCode());
+            answer.headers().map().forEach((name, values) -> response.setHeader(name, values.get(0)));
         }
 
         private static void write() throws ServletException {
@@ -109,6 +123,17 @@ class RepeatedCallsTest {
         assertEquals(424, response.statusCode());
         assertEquals(List.of("1"), response.headers().allValues(StrictCall.ROLLBACK_ONLY_HEADER));
         assertEquals(List.of("1"), response.headers().allValues("x-accede-written"));
+    }
+
+    @Test
+    void requestThatIsPassedOnRunsOnceInEachService() throws Exception {
+        Support.rollBack(() -> {
+            var response = send("POST", "passes-on", id);
+            assertEquals(200, response.statusCode());
+            assertEquals(List.of(id), response.headers().allValues(StrictCall.ID_HEADER));
+            assertRefused(send("POST", "passes-on", id));
+        });
+        assertEquals(2, RUNS.get());
     }
 
     @ParameterizedTest

@@ -160,6 +160,7 @@ export class BufferedResponse {
       applyHead(response, args);
     }
     if (isData(name, args)) this.#bytes += byteLength(args);
+    if (!this.#head) this.#request.notePassedOn((header) => response.getHeader(header));
     this.#head ??= { statusCode: response.statusCode, statusMessage: response.statusMessage };
     this.#scope.work.seal();
     if (name === "end" && typeof args.at(-1) === "function") this.#scope.work.noteWaitForResponse();

@@ -8,7 +8,9 @@ import type { Scope } from "../context/scope.js";
 import { hasNoContext } from "./fetch.js";
 import { delayedCall } from "./grpc-delay.js";
 import {
+  CALL_HEADER,
   CONTEXT_HEADER,
+  onwardCallId,
   ROLLBACK_ONLY_HEADER,
   TRANSACTION_HEADERS,
   WRITTEN_HEADER,
@@ -210,6 +212,7 @@ function joinCall(call: ServerCall, method: Method, options: MiddlewareOptions):
             if (isJoinedAlready(context)) context = currentScope();
             else joined = new JoinedRequest(context, `the gRPC call ${method.path}`);
           }
+          if (joined?.scope.callId) received.set(CALL_HEADER, onwardCallId(joined.scope.callId));
           // No message arrives meanwhile, because the library reads only after the metadata.
           const starting = joined?.start(`POST ${method.path}`);
           if (!starting) forward("onReceiveMetadata")(metadata);
@@ -242,7 +245,7 @@ function joinCall(call: ServerCall, method: Method, options: MiddlewareOptions):
 /** Whether an earlier interceptor has started this call, so that a second start would be refused. */
 function isJoinedAlready({ xid, callId }: Scope): boolean {
   const outer = currentScope();
-  return callId !== undefined && outer?.callId === callId && outer.xid === xid;
+  return outer?.callId !== undefined && onwardCallId(outer.callId) === callId && outer.xid === xid;
 }
 
 /** Marks the status if the transaction must roll back, and may replace it with ABORTED. */

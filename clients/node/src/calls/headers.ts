@@ -1,3 +1,4 @@
+import { createHash } from "node:crypto";
 import type { IncomingHttpHeaders } from "node:http";
 
 import { messageOf } from "../context/errors.js";
@@ -89,6 +90,14 @@ export function readHeaders(headers: IncomingHttpHeaders): Scope | undefined {
   const deadline = left.length === 0 ? undefined : performance.now() + Math.min(...left);
   const callId = only("calls", read(headers, CALL_HEADER, parseCallId));
   return newScope(xid, "request", deadline, callId);
+}
+
+/**
+ * The id that the application sees in place of its caller's. A request that it passes on is then a
+ * call of its own, whose repeats still share an id.
+ */
+export function onwardCallId(callId: string): string {
+  return createHash("sha256").update(callId).digest("hex").slice(0, 16);
 }
 
 /** The values of a header that may be repeated, which Node and gateways join with commas. */

@@ -4,7 +4,15 @@ import { Outcome } from "../context/outcome.js";
 import type { Scope } from "../context/scope.js";
 import { defaultCalls } from "../coordinator/client.js";
 import { runWatched } from "./handler-promise.js";
-import { CALL_HEADER, JOINED_HEADER, RETRYABLE_HEADER, WRITTEN_HEADER } from "./headers.js";
+import {
+  CALL_HEADER,
+  type HeaderReader,
+  JOINED_HEADER,
+  onwardCallId,
+  RETRYABLE_HEADER,
+  valuesOf,
+  WRITTEN_HEADER,
+} from "./headers.js";
 import { CallPermit } from "./permit.js";
 
 const LONGEST_HOLD_MS = 30_000;
@@ -82,6 +90,13 @@ export class JoinedRequest {
         this.#releaseIfRepeatable();
       },
     });
+  }
+
+  /** Takes the application's response, which may be that of a service that it passed the request to. */
+  notePassedOn(header: HeaderReader): void {
+    const { callId } = this.scope;
+    if (callId === undefined || !valuesOf(header(WRITTEN_HEADER)).includes("1")) return;
+    if (valuesOf(header(CALL_HEADER)).includes(onwardCallId(callId))) this.scope.noteWrite();
   }
 
   /** The application has completed its response, or has broken it off. */

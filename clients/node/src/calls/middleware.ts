@@ -4,7 +4,7 @@ import { bound, isOrdinary } from "../context/current.js";
 import { messageOf } from "../context/errors.js";
 import { BufferedResponse } from "./buffered-response.js";
 import { watchExpressHandlers } from "./express.js";
-import { isSafeMethod } from "./headers.js";
+import { CALL_HEADER, isSafeMethod, onwardCallId } from "./headers.js";
 import { contextOf, type MiddlewareOptions, type RequestContext } from "./incoming.js";
 import { JoinedRequest } from "./joined-request.js";
 import { nameOfRequest } from "./outgoing.js";
@@ -54,6 +54,7 @@ export function middleware(options: MiddlewareOptions = {}): Middleware {
       if (!response[BUFFERED]) {
         const joined = new JoinedRequest(context, nameOfRequest(request.method, url));
         response[BUFFERED] = { context, held: new BufferedResponse(response, joined), joined };
+        if (context.callId !== undefined) replaceCallId(request, onwardCallId(context.callId));
         if (!isSafe) starting = joined.start(joined.name);
       }
       watchExpressHandlers(request, reportError, track);
@@ -71,6 +72,12 @@ export function middleware(options: MiddlewareOptions = {}): Middleware {
       else if (!response.headersSent) response.writeHead(200).end();
     });
   };
+}
+
+function replaceCallId({ headers, rawHeaders = [] }: Partial<IncomingMessage>, id: string): void {
+  if (headers) headers[CALL_HEADER] = id;
+  for (let name = 0; name < rawHeaders.length; name += 2)
+    if (rawHeaders[name]?.toLowerCase() === CALL_HEADER) rawHeaders[name + 1] = id;
 }
 
 /** Runs a handler, and keeps the response from succeeding if it throws after responding. */

@@ -6,7 +6,7 @@ from collections import deque
 from collections.abc import Awaitable, Callable, Mapping
 from typing import Any
 
-from ._calls.headers import REFUSAL_TYPE, WRITTEN, read_headers
+from ._calls.headers import CALL, REFUSAL_TYPE, REPLACED, onward_call_id, read_headers
 from ._calls.permits import ask_permit_async, is_served_further_out
 from ._calls.response import BufferedResponse, ResponseAbortedError, refusal_headers
 from ._context.checks import or_level
@@ -18,6 +18,7 @@ from ._errors import InvalidXidError
 __all__ = ["XidMiddleware"]
 
 _Send = Callable[[Any], Awaitable[None]]
+_REPLACED = [name.encode() for name in REPLACED]
 _BODY_TYPES = ("http.response.body", "http.response.pathsend", "http.response.zerocopysend")
 
 
@@ -56,6 +57,8 @@ class XidMiddleware:
         if refusal := await ask_permit_async(own):
             await _refuse(send, 424, refusal, *_encoded(refusal_headers(own)))
             return
+        if own.call_id:
+            _set_call_id(scope, onward_call_id(own.call_id))
         # Also without an XID: a server may hand on the context of a connection's previous request.
         with entered(own):
             exchange = _Exchange(own, send) if own.xid else _OrdinaryExchange(own, send)
@@ -63,6 +66,9 @@ class XidMiddleware:
                 await exchange.run(lambda hold: self._app(scope, receive, hold))
             finally:
                 own.end()
+                # Outer middleware may retry with the same request.
+                if own.call_id:
+                    _set_call_id(scope, own.call_id)
 
     def _read(self, request: Mapping[str, Any]) -> Scope:
         def header(name: str) -> str | None:
@@ -198,7 +204,7 @@ class _Exchange:
         if refusal is not None and self._response.is_released:
             raise ResponseAbortedError(refusal)
         if self._buffered and not self._response.is_released:
-            kept = [it for it in self._buffered[0]["headers"] if it[0].lower() != WRITTEN.encode()]
+            kept = [it for it in self._buffered[0]["headers"] if it[0].lower() not in _REPLACED]
             self._buffered[0]["headers"] = kept + self._own_headers()
         self._response.is_released = self._response.scope.is_finished = True
         if refusal is not None:
@@ -249,3 +255,9 @@ async def _respond(
 ) -> None:
     await send({"type": "http.response.start", "status": status, "headers": headers})
     await send({"type": "http.response.body", "body": body})
+
+
+def _set_call_id(request: Any, call_id: str) -> None:
+    """In place, because outer middleware reads what the router adds to the request."""
+    others = [it for it in request["headers"] if it[0].lower() != CALL.encode()]
+    request["headers"] = [*others, (CALL.encode(), call_id.encode())]

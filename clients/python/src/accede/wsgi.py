@@ -7,7 +7,7 @@ from contextlib import ExitStack, suppress
 from typing import Any
 
 from ._calls.body import BufferedBody
-from ._calls.headers import REFUSAL_TYPE, WRITTEN, read_environ
+from ._calls.headers import REFUSAL_TYPE, REPLACED, read_environ, showing_onward_id
 from ._calls.permits import ask_permit, is_served_further_out
 from ._calls.response import BufferedResponse, ResponseAbortedError, refusal_headers
 from ._context.checks import or_level
@@ -50,7 +50,8 @@ class XidMiddleware:
                 start_response, "424 Failed Dependency", refusal, *refusal_headers(scope)
             )
         if scope.xid is not None:
-            return _Exchange(scope, start_response).run(self._app, environ)
+            with showing_onward_id(environ, scope):
+                return _Exchange(scope, start_response).run(self._app, environ)
         with ExitStack() as ending:
             ending.callback(scope.end)
             with (steps := Resumable(scope)):
@@ -183,7 +184,7 @@ class _Exchange:
         if self._refusal is None and self._head:
             self._response.is_released = True
             status, headers = self._head
-            kept = [header for header in headers if header[0].lower() != WRITTEN]
+            kept = [header for header in headers if header[0].lower() not in REPLACED]
             self._write_through = self._start_response(status, kept + self._response.own_headers)
 
 

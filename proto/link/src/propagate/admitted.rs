@@ -177,6 +177,25 @@ impl Admitted {
         }))
     }
 
+    /// Returns what must replace the request's [`CALL_HEADER`]. A request that the handler passes on
+    /// is then a call of its own, whose repeats still share an id.
+    #[must_use]
+    pub fn onward_call_id(&self) -> Option<String> {
+        let id = self.joined.as_ref()?.call_id.as_ref()?;
+        Some(headers::onward_call(id))
+    }
+
+    /// Takes the headers of the handler's response, which may be those of a service to which it has
+    /// passed the request on.
+    pub fn note_passed_on(&self, response: &HeaderMap) {
+        let has_written = headers::has_value(response, WRITTEN_HEADER, "1");
+        let is_onward = |id: String| headers::has_value(response, CALL_HEADER, &id);
+        if has_written && self.onward_call_id().is_some_and(is_onward) {
+            self.context
+                .inspect(|context| context.note_written(Written::Yes));
+        }
+    }
+
     /// Calls the handler in the transaction.
     pub fn call<F: Future>(&self, handler: impl FnOnce() -> F) -> Scoped<F> {
         // Inner layers may read the context and open spans before they return a future.

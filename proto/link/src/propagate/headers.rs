@@ -108,6 +108,13 @@ pub(super) fn write_call(headers: &mut HeaderMap) {
     }
 }
 
+/// The id that the application sees in place of its caller's. It is the hash FNV-1a, because the
+/// replicas of a service must agree on it, whichever compiler has built them.
+pub(super) fn onward_call(id: &str) -> String {
+    let step = |hash: u64, byte: u8| (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3);
+    format!("{:016x}", id.bytes().fold(0xcbf2_9ce4_8422_2325, step))
+}
+
 pub(super) fn read_call(headers: &HeaderMap) -> Result<Option<String>, InvalidHeader> {
     let Some(value) = headers.get(CALL) else {
         return Ok(None);

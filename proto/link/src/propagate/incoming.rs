@@ -13,7 +13,7 @@ use tower_layer::Layer;
 use tower_service::Service;
 
 use super::{
-    Admitted, Ending, IncomingBody, Permission, WithoutXid, headers,
+    Admitted, CALL_HEADER, Ending, IncomingBody, Permission, WithoutXid, headers,
     refusal::{Refusal, is_grpc},
 };
 use crate::context::Scoped;
@@ -141,15 +141,20 @@ where
         self.inner.poll_ready(cx)
     }
 
-    fn call(&mut self, request: Request<ReqBody>) -> Self::Future {
+    fn call(&mut self, mut request: Request<ReqBody>) -> Self::Future {
         let grpc = is_grpc(request.headers());
         let line = (request.method(), request.uri().path());
         let state = match Admitted::read(line, request.headers(), self.without_xid) {
-            Ok(admitted) => State::Run {
-                permission: admitted.permission().map(SyncPermission::new),
-                future: admitted.call(|| self.inner.call(request)),
-                admitted,
-            },
+            Ok(admitted) => {
+                if let Some(Ok(id)) = admitted.onward_call_id().map(HeaderValue::try_from) {
+                    request.headers_mut().insert(CALL_HEADER, id);
+                }
+                State::Run {
+                    permission: admitted.permission().map(SyncPermission::new),
+                    future: admitted.call(|| self.inner.call(request)),
+                    admitted,
+                }
+            }
             Err(refusal) => State::Refuse { refusal },
         };
         IncomingFuture { state, grpc }
@@ -209,6 +214,7 @@ where
             }
             false => Response::default(),
         };
+        admitted.note_passed_on(response.headers());
         let code = headers::grpc_code(response.headers()).filter(|_| grpc);
         let verdict = admitted.conclude(Ending::of_response(response.status(), code));
         let mut response = match &verdict.refusal {

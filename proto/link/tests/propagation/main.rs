@@ -4,6 +4,7 @@
 
 mod log;
 mod lost;
+mod repeats;
 mod spans;
 mod strict;
 

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import hashlib
 import re
 import secrets
 import time
-from collections.abc import Callable, Mapping, MutableMapping
+from collections.abc import Callable, Iterator, Mapping, MutableMapping
+from contextlib import contextmanager
 from typing import Any
 
 from .._context.checks import has_level
@@ -25,6 +27,8 @@ ROLLBACK_ONLY = "x-accede-rollback-only"
 JOINED = "x-accede-joined"
 WRITTEN = "x-accede-written"
 RETRYABLE = "x-accede-retryable"
+REPLACED = (WRITTEN, CALL)
+"""The headers of a response that an application may have copied from another service's."""
 SAFE_METHODS = ("GET", "HEAD", "OPTIONS", "TRACE")
 REFUSAL_TYPE = "text/plain; charset=utf-8"
 CALLBACK_ID = re.compile(r"[0-9a-f]{16}-[0-9]+-\w+")
@@ -58,6 +62,26 @@ def call_headers(call_id: str | None) -> dict[str, str]:
     """Like `outgoing_headers`, for one call of a hooked client."""
     own = outgoing_headers()
     return {**own, CALL: call_id} if own and call_id else own
+
+
+def onward_call_id(call_id: str) -> str:
+    """The id that the application sees in place of its caller's.
+
+    A request that it passes on is then a call of its own, whose repeats still share an id.
+    """
+    return hashlib.sha256(call_id.encode()).hexdigest()[:16]
+
+
+@contextmanager
+def showing_onward_id(environ: MutableMapping[str, Any], scope: Scope) -> Iterator[None]:
+    """For a WSGI environment or Django's `request.META`, with which outer middleware may retry."""
+    if scope.call_id:
+        environ["HTTP_X_ACCEDE_CALL"] = onward_call_id(scope.call_id)
+    try:
+        yield
+    finally:
+        if scope.call_id:
+            environ["HTTP_X_ACCEDE_CALL"] = scope.call_id
 
 
 def confirmation(scope: Scope) -> list[tuple[str, str]]:

@@ -17,7 +17,7 @@ from .._context.work import obstacle
 from .._coordinator.client import about, default_coordinator
 from .._coordinator.member import CallError
 from .._errors import BeginError
-from .headers import SAFE_METHODS
+from .headers import SAFE_METHODS, onward_call_id
 
 # The coordinator may wait for 3 s until an earlier attempt is released.
 _SECONDS_PER_START = 5.0
@@ -28,9 +28,11 @@ _RELEASING_THREADS = 2
 def is_served_further_out(scope: Scope) -> bool:
     """Whether another layer of the middleware serves this call, and so must see all its work."""
     outer = inherited_scope()
-    is_same_call = (outer.xid, outer.call_id) == (scope.xid, scope.call_id)
     # A finished scope has leaked from the connection's previous request.
-    return scope.call_id is not None and is_same_call and not outer.is_finished
+    if outer.call_id is None or outer.xid != scope.xid or outer.is_finished:
+        return False
+    # gRPC shows each of its interceptors the caller's own id.
+    return scope.call_id in (outer.call_id, onward_call_id(outer.call_id))
 
 
 def ask_permit(scope: Scope, target: str | None = None) -> str | None:

@@ -15,7 +15,16 @@ from .._context.work import Work, ask, ask_async, check_conflict, obstacle, pend
 from .._coordinator.client import default_coordinator
 from .._coordinator.member import CallError
 from .._errors import AccedeError, BeginError
-from .headers import REFUSAL_TYPE, RETRYABLE, ROLLBACK_ONLY, WRITTEN, confirmation
+from .headers import (
+    CALL,
+    REFUSAL_TYPE,
+    RETRYABLE,
+    ROLLBACK_ONLY,
+    WRITTEN,
+    confirmation,
+    onward_call_id,
+    values_of,
+)
 
 _MAX_BUFFERED_BYTES = 1 << 20
 _MAX_WAIT_SECONDS = 30
@@ -223,6 +232,9 @@ class BufferedResponse(Verdict):
         self._body_headers = [it for it in headers if it[0].lower() in _BODY_HEADERS]
         fields = {name.lower(): value.strip().lower() for name, value in headers}
         self.is_started, self._failure = True, None
+        if (call_id := self.scope.call_id) and fields.get(WRITTEN) == "1":
+            # The response may be that of a service to which the request was passed on.
+            self.scope.has_written |= onward_call_id(call_id) in values_of(fields.get(CALL, ""))
         if status >= 400:
             self.note_error_status(status, is_server_error=status >= 500 or status in _RETRIED)
         self._is_event_stream, self._length = _is_event_stream(fields), _length(fields)

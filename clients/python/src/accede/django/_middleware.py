@@ -13,7 +13,7 @@ from django.core.exceptions import ImproperlyConfigured
 from django.http import HttpRequest, HttpResponse, HttpResponseBadRequest
 
 from .._calls.body import BufferedBody
-from .._calls.headers import REFUSAL_TYPE, read_environ
+from .._calls.headers import REFUSAL_TYPE, read_environ, showing_onward_id
 from .._calls.permits import ask_permit, ask_permit_async, is_served_further_out
 from .._calls.response import BufferedResponse, Verdict, refusal_headers
 from .._context.checks import has_level
@@ -55,6 +55,9 @@ class XidMiddleware:
             return _ready(refusal) if self._is_async else refusal
         if is_served_further_out(scope):
             return self._get_response(request)
+        if scope.call_id:
+            # Earlier middleware may have made Django cache them, with the caller's id.
+            vars(request).pop("headers", None)
         scope.ends_synchronously = not self._is_async
         respond = self._respond_async if self._is_async else self._respond
         return respond(request, scope)
@@ -64,7 +67,7 @@ class XidMiddleware:
             return _refuse_call(scope, refusal)
         response = None
         try:
-            with (steps := Resumable(scope)):
+            with (steps := Resumable(scope)), showing_onward_id(request.META, scope):
                 response = _with_body_in(steps, scope, self._get_response(request))
             if scope.xid:
                 _Exchange(scope, response).hold(is_asgi=hasattr(request, "scope"))
@@ -80,7 +83,7 @@ class XidMiddleware:
             return _refuse_call(scope, refusal)
         response = None
         try:
-            with (steps := Resumable(scope)):
+            with (steps := Resumable(scope)), showing_onward_id(request.META, scope):
                 response = _with_body_in(steps, scope, await self._get_response(request))
             if scope.xid:
                 await _Exchange(scope, response).hold_async()

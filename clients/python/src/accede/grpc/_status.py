@@ -3,12 +3,17 @@
 from __future__ import annotations
 
 from contextlib import suppress
-from typing import Any, NoReturn
+from typing import Any, NamedTuple, NoReturn
 
 import grpc
 from grpc import aio
 
-from .._calls.headers import WRITTEN
+from .._calls.headers import CALL, REPLACED, onward_call_id
+
+
+class _Metadatum(NamedTuple):
+    key: str
+    value: str | bytes
 
 
 class BufferedStatus:
@@ -28,9 +33,16 @@ class BufferedStatus:
     def __getattr__(self, name: str) -> Any:
         return getattr(self._context, name)
 
+    def invocation_metadata(self) -> Any:
+        given = self._context.invocation_metadata()
+        if not (call_id := dict(self._confirmation).get(CALL)):
+            return given
+        onward = onward_call_id(call_id)
+        return tuple(_Metadatum(name, onward if name == CALL else value) for name, value in given)
+
     def send_initial_metadata(self, initial_metadata: Any) -> Any:
         self._has_confirmed = True
-        own = _without_written(initial_metadata)
+        own = _without_replaced(initial_metadata)
         return self._context.send_initial_metadata((*own, *self._confirmation))
 
     def confirm(self) -> None:
@@ -81,9 +93,9 @@ class BufferedStatus:
     def add_trailers(self, marks: list[tuple[str, str]]) -> None:
         can_ask = hasattr(self._context, "trailing_metadata")
         own = self.trailing_metadata() if can_ask else self._trailers
-        self.set_trailing_metadata((*_without_written(own), *marks))
+        self.set_trailing_metadata((*_without_replaced(own), *marks))
 
 
-def _without_written(metadata: Any) -> list[tuple[str, Any]]:
+def _without_replaced(metadata: Any) -> list[tuple[str, Any]]:
     """A handler may forward the metadata of a call that it has made."""
-    return [(name, value) for name, value in metadata or () if name != WRITTEN]
+    return [(name, value) for name, value in metadata or () if name not in REPLACED]

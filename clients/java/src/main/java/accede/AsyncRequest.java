@@ -9,8 +9,14 @@ import jakarta.servlet.ServletResponse;
 import jakarta.servlet.http.HttpServletRequest;
 import jakarta.servlet.http.HttpServletRequestWrapper;
 import java.lang.reflect.Method;
+import java.util.Collections;
+import java.util.Enumeration;
+import java.util.List;
 
-/** Carries a request's scope into its asynchronous parts, and tells its exchange when they begin and end. */
+/**
+ * Carries a request's scope into its asynchronous parts, and tells its exchange when they begin and end. It also shows
+ * the application the {@link Headers#onwardCallId onward id} of its call.
+ */
 final class AsyncRequest extends HttpServletRequestWrapper {
     /** Null for a request without an XID. */
     private final Exchange exchange;
@@ -24,6 +30,20 @@ final class AsyncRequest extends HttpServletRequestWrapper {
         boolean isWrapped = request instanceof AsyncRequest
                 || request instanceof ServletRequestWrapper wrapper && wrapper.isWrapperFor(AsyncRequest.class);
         return isWrapped ? request : new AsyncRequest(request, exchange);
+    }
+
+    @Override
+    public String getHeader(String name) {
+        return isCallId(name) ? Headers.onwardCallId(exchange.scope.callId) : super.getHeader(name);
+    }
+
+    @Override
+    public Enumeration<String> getHeaders(String name) {
+        return isCallId(name) ? Collections.enumeration(List.of(getHeader(name))) : super.getHeaders(name);
+    }
+
+    private boolean isCallId(String name) {
+        return exchange != null && exchange.scope.callId != null && StrictCall.ID_HEADER.equalsIgnoreCase(name);
     }
 
     @Override

@@ -1,6 +1,7 @@
 package accede;
 
 import java.time.Duration;
+import java.util.Collection;
 import java.util.HashMap;
 import java.util.HexFormat;
 import java.util.List;
@@ -78,6 +79,20 @@ final class Headers {
     /** Takes the values of a response's {@link #WRITTEN}. */
     static boolean mayHaveWritten(boolean isSafeMethod, String written) {
         return includes(written, "1") || !isSafeMethod && !includes(written, "0");
+    }
+
+    /**
+     * Returns the id that the application sees in place of its caller's. A request that it passes on is then a call of
+     * its own, whose repeats still share an id.
+     */
+    static String onwardCallId(String callId) {
+        return HexFormat.of().toHexDigits(Digests.sha256(callId).getLong());
+    }
+
+    /** Whether a handler's response is that of a service to which it has passed the request on, and which wrote. */
+    static boolean passesOnAWrite(Scope scope, Function<String, Collection<String>> headers) {
+        return scope.callId != null && headers.apply(WRITTEN).contains("1")
+                && includes(String.join(",", headers.apply(StrictCall.ID_HEADER)), onwardCallId(scope.callId));
     }
 
     static boolean hasNoContext(Function<String, List<String>> headers) {

@@ -217,7 +217,7 @@ final class HeldCall<Q, R> extends SimpleForwardingServerCall<Q, R> {
     }
 
     /** Returns a copy, because a handler may reuse its metadata. */
-    private static Metadata with(Metadata metadata, String name, String value) {
+    static Metadata with(Metadata metadata, String name, String value) {
         var copy = new Metadata();
         copy.merge(metadata);
         copy.discardAll(XidClientInterceptor.key(name));

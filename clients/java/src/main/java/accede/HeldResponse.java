@@ -130,6 +130,9 @@ final class HeldResponse extends HttpServletResponseWrapper {
     }
 
     private void release(State next) throws IOException {
+        if (Headers.passesOnAWrite(scope, container::getHeaders)) {
+            scope.noteWrite();
+        }
         int status = container.getStatus();
         boolean isSuccess = status < SC_BAD_REQUEST;
         scope.finishRequest(isSuccess);

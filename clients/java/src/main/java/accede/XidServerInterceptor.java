@@ -85,10 +85,12 @@ public final class XidServerInterceptor implements ServerInterceptor {
             }).start(() -> next.startCall(call, headers));
         }
         var held = new HeldCall<>(scope, call);
+        Metadata onward = scope.callId == null ? headers
+                : HeldCall.with(headers, StrictCall.ID_HEADER, Headers.onwardCallId(scope.callId));
         Executor threads = scope.callId != null && LateWork.isOnEventLoop() ? offEventLoop(call) : Runnable::run;
         return new Listener<Q>(part -> threads.execute(() -> held.runPart(part)),
                 last -> threads.execute(() -> held.runLastPart(last)))
-                .start(() -> held.takePermit() ? next.startCall(held, headers) : new ServerCall.Listener<>() { });
+                .start(() -> held.takePermit() ? next.startCall(held, onward) : new ServerCall.Listener<>() { });
     }
 
     /** Runs the callbacks of one call in their order on other threads, because the first waits for the permit. */
