@@ -7,6 +7,7 @@
   </parent>
   <groupId>accede</groupId><artifactId>accede-spring-boot-starter-extras</artifactId><version>1</version>
   <dependencies>
+    <dependency><groupId>com.alibaba</groupId><artifactId>druid</artifactId><version>1.2.28</version></dependency>
     <!-- Without its dashboard's listener. -->
     <dependency>
       <groupId>com.alibaba.cloud</groupId><artifactId>spring-cloud-starter-alibaba-sentinel</artifactId><version>2025.0.0.0</version>

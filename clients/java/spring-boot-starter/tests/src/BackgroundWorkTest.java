@@ -1,3 +1,4 @@
+import static org.junit.jupiter.api.Assertions.assertDoesNotThrow;
 import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertFalse;
 import static org.junit.jupiter.api.Assertions.assertNotNull;
@@ -12,6 +13,7 @@ import java.time.Instant;
 import java.util.ArrayList;
 import java.util.List;
 import java.util.Map;
+import java.util.Optional;
 import java.util.concurrent.Callable;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CountDownLatch;
@@ -28,9 +30,11 @@ import java.util.concurrent.ScheduledExecutorService;
 import java.util.concurrent.ScheduledThreadPoolExecutor;
 import java.util.concurrent.ThreadPoolExecutor;
 import java.util.concurrent.TimeUnit;
+import java.util.stream.Stream;
 import javax.sql.DataSource;
 import org.junit.jupiter.api.AfterEach;
 import org.junit.jupiter.api.Test;
+import org.springframework.beans.factory.DisposableBean;
 import org.springframework.beans.factory.FactoryBean;
 import org.springframework.beans.factory.InitializingBean;
 import org.springframework.beans.factory.annotation.Autowired;
@@ -39,11 +43,13 @@ import org.springframework.context.annotation.AnnotationConfigApplicationContext
 import org.springframework.context.annotation.Bean;
 import org.springframework.core.task.SimpleAsyncTaskExecutor;
 import org.springframework.jdbc.core.JdbcTemplate;
+import org.springframework.jdbc.datasource.DataSourceTransactionManager;
 import org.springframework.scheduling.annotation.EnableScheduling;
 import org.springframework.scheduling.annotation.Scheduled;
 import org.springframework.scheduling.annotation.SchedulingConfigurer;
 import org.springframework.scheduling.concurrent.ThreadPoolTaskExecutor;
 import org.springframework.scheduling.concurrent.ThreadPoolTaskScheduler;
+import org.springframework.transaction.support.TransactionTemplate;
 
 class BackgroundWorkTest {
     private final Customers rows = new Customers(2, true);
@@ -215,6 +221,42 @@ class BackgroundWorkTest {
         kept.get();
         assertThrows(ExecutionException.class, refused.get()::get);
         rows.expect("kept");
+    }
+
+    @Test
+    void transactionWaitsForTheOpenWriteOfATaskThatNobodyAwaits() throws Exception {
+        start(Pools.class);
+        Thread owner = Thread.currentThread();
+        var hasWritten = new CountDownLatch(1);
+        var local = new TransactionTemplate(new DataSourceTransactionManager(app.getBean("pool", DataSource.class)));
+        Future<?> log = Support.ACCEDE.transaction("logs", () -> {
+            Future<?> task = app.getBean("jdk", ExecutorService.class).submit(() -> {
+                local.executeWithoutResult(status -> {
+                    insert("first");
+                    hasWritten.countDown();
+                    assertDoesNotThrow(() -> Support.await("the transaction waits", () -> Stream
+                            .of(owner.getStackTrace()).anyMatch(frame -> frame.getMethodName().equals("drain"))));
+                    insert("second");
+                });
+                insert("late");
+                assertEquals(Optional.empty(), XidContext.current());
+            });
+            hasWritten.await();
+            return List.of(task);
+        }).get(0);
+        log.get();
+        rows.expect("first", "second", "late");
+    }
+
+    @Test
+    void beanMayWriteWhileItIsDestroyed() throws Exception {
+        app.registerBean("buffer", DisposableBean.class, () -> {
+            var jdbc = new JdbcTemplate(app.getBean("pool", DataSource.class));
+            return () -> jdbc.update(Customers.INSERT, rows.email("flushed"));
+        });
+        start();
+        inNewThread(Executors.callable(app::close));
+        rows.expect("flushed");
     }
 
     @Test

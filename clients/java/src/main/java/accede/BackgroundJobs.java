@@ -1,10 +1,11 @@
 package accede;
 
+import java.util.concurrent.Callable;
 import java.util.concurrent.CompletableFuture;
 import java.util.function.Predicate;
 
 /**
- * Lets a framework's integration declare that the jobs which the framework runs make ordinary writes.
+ * Lets a framework's integration give a context to the jobs and tasks that the framework runs.
  *
  * <p>A job is recognized by the framework's classes on the stack. A proxy around the job's method could not tell the
  * framework's call from that of a thread which has lost its transaction, and could not reach a private method.
@@ -18,6 +19,22 @@ public final class BackgroundJobs {
     /** From now on, code without a context runs as in {@link XidContext#local(Work)} if such a class has called it. */
     public static void recognize(Predicate<String> className) {
         runsJobs = className;
+    }
+
+    /**
+     * Like {@link XidContext#carry(Callable)}, for a task that the application may not wait for. At its end, the
+     * transaction or request waits a few seconds for a connection or a call that the task is using.
+     */
+    public static <T> Callable<T> carry(Callable<T> task) {
+        DetachedTasks detached = XidContext.ownScope().detached;
+        return XidContext.carry(() -> detached.run(task::call));
+    }
+
+    /** The same for a task without a result. */
+    public static Runnable carry(Runnable task) {
+        DetachedTasks detached = XidContext.ownScope().detached;
+        Action<RuntimeException> action = task::run;
+        return XidContext.carry((Runnable) () -> detached.run(action.asWork()));
     }
 
     /** Whether the current thread is running a job. */

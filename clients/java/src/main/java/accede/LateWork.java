@@ -67,7 +67,7 @@ final class LateWork {
     }
 
     private boolean isLate() {
-        return scope.isOver() && EXEMPT.get() != scope;
+        return (scope.isOver() || scope.detached.isTooLate()) && EXEMPT.get() != scope;
     }
 
     /** Returns the scope in which this thread acts, by what is known now. */

@@ -30,6 +30,7 @@ final class Scope {
     /** Whether it belongs to {@link XidContext#with}, whose end says nothing about the transaction. */
     final boolean isBorrowed;
     final LateWork late = new LateWork(this);
+    final DetachedTasks detached = new DetachedTasks();
 
     /** On the clock of {@link System#nanoTime}, or null if it is unknown. */
     private final Long deadline;
@@ -292,7 +293,7 @@ final class Scope {
 
     /** Has the work checked when the scope finishes. Returns false if the scope has no XID or is closed. */
     boolean track(PendingWork item) {
-        if (xid == null) {
+        if (xid == null || !detached.admit(item)) {
             return false;
         }
         synchronized (this) {
@@ -337,6 +338,7 @@ final class Scope {
             synchronized (this) {
                 work.remove(item);
             }
+            detached.release(item);
         }
     }
 
@@ -347,6 +349,7 @@ final class Scope {
 
     /** Finishes the scope, and returns why its transaction must not commit. */
     Optional<String> finish() {
+        detached.drain();
         finishUnchecked();
         return check();
     }
@@ -367,6 +370,10 @@ final class Scope {
     /** Finishes a called service's scope and passes its hooks on. It is safe to repeat. */
     void finishRequest(boolean isSuccess) {
         if (!isFinished) {
+            // A request that is released early may go on in such a task.
+            if (!isRequestRunning) {
+                detached.drain();
+            }
             finishUnchecked();
             describePending(PendingWork.class).ifPresent(pending -> {
                 failLate(pending);

@@ -2,6 +2,8 @@ package accede.spring;
 
 import accede.XidDataSource;
 import java.lang.System.Logger.Level;
+import java.lang.reflect.Method;
+import java.sql.Connection;
 import java.sql.SQLException;
 import java.sql.SQLFeatureNotSupportedException;
 import java.util.ArrayList;
@@ -10,7 +12,10 @@ import java.util.IdentityHashMap;
 import java.util.List;
 import java.util.Set;
 import javax.sql.DataSource;
+import org.aopalliance.intercept.MethodInterceptor;
+import org.springframework.aop.framework.ProxyFactory;
 import org.springframework.aop.scope.ScopedObject;
+import org.springframework.aop.support.AopUtils;
 import org.springframework.beans.factory.SmartInitializingSingleton;
 import org.springframework.beans.factory.annotation.AnnotatedBeanDefinition;
 import org.springframework.beans.factory.config.BeanPostProcessor;
@@ -18,6 +23,7 @@ import org.springframework.beans.factory.config.ConfigurableListableBeanFactory;
 import org.springframework.jdbc.datasource.DelegatingDataSource;
 import org.springframework.jdbc.datasource.lookup.AbstractRoutingDataSource;
 import org.springframework.util.ClassUtils;
+import org.springframework.util.ReflectionUtils;
 
 /** Hooks each data source bean, and fails the start-up if one of them cannot join a transaction. */
 final class DataSources implements BeanPostProcessor, SmartInitializingSingleton {
@@ -64,11 +70,32 @@ final class DataSources implements BeanPostProcessor, SmartInitializingSingleton
             if (!call.getMethod().getName().equals("getConnection")) {
                 return call.proceed();
             }
-            return login.length == 0
-                    ? hooked.getConnection() : hooked.getConnection((String) login[0], (String) login[1]);
+            // Druid also has a form with a timeout, for which the pool's own stands in.
+            return withType(call.getMethod().getReturnType(), login.length == 2
+                    ? hooked.getConnection((String) login[0], (String) login[1]) : hooked.getConnection());
         });
         handled.add(proxy);
         return proxy;
+    }
+
+    /** A pool's own class may promise its own class of connections, as Druid's does. */
+    private static Object withType(Class<?> type, Connection hooked) {
+        if (type.isInstance(hooked)) {
+            return hooked;
+        }
+        var factory = new ProxyFactory();
+        factory.setTargetClass(type);
+        factory.setProxyTargetClass(true);
+        factory.addAdvice((MethodInterceptor) call -> {
+            Method own = call.getMethod();
+            Method standard = ClassUtils.getMethodIfAvailable(Connection.class, own.getName(), own.getParameterTypes());
+            if (ReflectionUtils.isToStringMethod(own)) {
+                return hooked.toString();
+            }
+            return standard != null ? AopUtils.invokeJoinpointUsingReflection(hooked, standard, call.getArguments())
+                    : AopUtils.invokeJoinpointUsingReflection(hooked.unwrap(type), own, call.getArguments());
+        });
+        return factory.getProxy(type.getClassLoader());
     }
 
     private boolean isOnlyForMigrations(String name) {

@@ -1,5 +1,6 @@
 package accede.spring;
 
+import accede.BackgroundJobs;
 import accede.XidContext;
 import java.lang.System.Logger.Level;
 import java.lang.reflect.Modifier;
@@ -157,10 +158,10 @@ final class ExecutorBeans implements BeanPostProcessor, PriorityOrdered {
             return task;
         }
         if (type == Runnable.class) {
-            return XidContext.carry((Runnable) task);
+            return BackgroundJobs.carry((Runnable) task);
         }
         if (type == Callable.class && task instanceof Callable<?> callable) {
-            return XidContext.carry(callable);
+            return BackgroundJobs.carry(callable);
         }
         return type == Collection.class
                 ? ((Collection<?>) task).stream().map(each -> carry(Callable.class, each)).toList() : task;

@@ -44,6 +44,9 @@ final class Phases implements SmartLifecycle, ApplicationListener<AvailabilityCh
 
     @Override
     public void start() {
+        if (hasCreatedBeans) {
+            startingThread = null;
+        }
         hasCreatedBeans = true;
         isRunning = true;
     }
@@ -51,6 +54,8 @@ final class Phases implements SmartLifecycle, ApplicationListener<AvailabilityCh
     @Override
     public void stop() {
         Accede.awaitHooks(STOP_WAIT);
+        // This thread goes on to destroy the beans, which may flush their buffers.
+        startingThread = Thread.currentThread();
         isRunning = false;
     }
 
