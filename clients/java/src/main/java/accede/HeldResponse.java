@@ -182,8 +182,8 @@ final class HeldResponse extends HttpServletResponseWrapper {
         });
         mark(false);
         String objection = Admission.objection(scope, scope.rollBackReason());
+        LOG.log(Level.WARNING, "a request responds with 424, because {0}", objection);
         if (keepsBody) {
-            LOG.log(Level.WARNING, "a request responds with 424, because {0}", objection);
             if (!encoding.isEmpty()) {
                 container.setHeader(CONTENT_ENCODING, encoding);
             }
