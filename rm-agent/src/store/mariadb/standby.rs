@@ -57,8 +57,10 @@ impl AtPool {
     /// or hold the prepared transaction. A failure leaves the outcome uncertain.
     pub(super) async fn confirm_if_slow(&self, began: Instant) -> Result<(), (sqlx::Error, bool)> {
         // On a server without a replica, a branch must not queue behind undos only to ask again.
-        let would_queue = || self.standby().was_absent() && self.phase_two().num_idle() == 0;
-        if was_slow::<MySql>(began) && !would_queue() {
+        let pool = self.phase_two();
+        let is_full =
+            || pool.num_idle() == 0 && pool.size() >= pool.options().get_max_connections();
+        if was_slow::<MySql>(began) && !(self.standby().was_absent() && is_full()) {
             let confirmed = Box::pin(self.await_standby()).await;
             confirmed.map_err(|error| (error, false))?;
         }
