@@ -1,4 +1,4 @@
-import static org.junit.jupiter.api.Assertions.assertEquals;
+import static org.junit.jupiter.api.Assertions.assertSame;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
 import accede.Accede;
@@ -6,8 +6,10 @@ import accede.XidContext;
 import java.sql.SQLException;
 import java.util.List;
 import java.util.concurrent.Flow;
+import java.util.concurrent.FutureTask;
 import java.util.concurrent.atomic.AtomicBoolean;
-import java.util.stream.IntStream;
+import java.util.concurrent.atomic.AtomicReference;
+import java.util.function.Supplier;
 import java.util.stream.Stream;
 import org.junit.jupiter.api.AfterEach;
 import org.junit.jupiter.api.Test;
@@ -47,22 +49,19 @@ class ReturnedWorkTest {
     }
 
     @Test
-    void lazyResultCanReadAfterTheCommitButNotWrite() throws Exception {
-        Stream<String> stream = accede.transaction("streams", () -> Stream.of("lazy").filter(name -> !writes(name)));
-        // The consumer's own stages are not the transaction's.
-        assertEquals(List.of("lazy"), XidContext.local(() -> stream.filter(name -> writes("own")).toList()));
-        Runnable task = accede.transaction("defers", () -> XidContext.carry((Runnable) () -> writes("carried")));
-        task.run();
-        rows.expect("own");
-    }
-
-    @Test
-    void streamOfDataWorksAndIsClosed() throws Exception {
-        var isClosed = new AtomicBoolean();
-        try (IntStream numbers =
-                accede.transaction("counts", () -> IntStream.range(0, 4).onClose(() -> isClosed.set(true)))) {
-            assertEquals(6, numbers.sum());
+    void lazyResultIsReturnedAsItIsAndLeavesLateWorkAlone() throws Exception {
+        Runnable nothing = () -> { };
+        var done = new FutureTask<>(nothing, "tea");
+        done.run();
+        for (Object result : List.of(Stream.of("tea"), nothing, (Supplier<String>) () -> "tea", done)) {
+            var late = new AtomicReference<Runnable>();
+            var hasWritten = new AtomicBoolean();
+            assertSame(result, accede.transaction("returns", () -> {
+                late.set(XidContext.carry((Runnable) () -> hasWritten.set(writes("late " + result.hashCode()))));
+                return result;
+            }));
+            late.get().run();
+            assertTrue(hasWritten.get());
         }
-        assertTrue(isClosed.get());
     }
 }

@@ -32,20 +32,13 @@ final class LateWork {
     private final AtomicBoolean hasWarnedOfRefusal = new AtomicBoolean();
     /** Why the tasks of a borrowed scope have stopped asking, or null. */
     private volatile Exception failedQuestion;
-    /** Why not even a commit lets the tasks write, or null. */
-    private volatile String refusalAfterCommit;
 
     LateWork(Scope scope) {
         this.scope = scope;
     }
 
     void decide(Outcome outcome) {
-        verdict.complete(outcome == Outcome.COMMITTED ? refusalAfterCommit : "that transaction rolled back");
-    }
-
-    /** For a transaction that returns a {@link LazyResult}. */
-    void forbidWrites() {
-        refusalAfterCommit = "that transaction returned a lazy result, such as a stream; consume it inside";
+        verdict.complete(outcome == Outcome.COMMITTED ? null : "that transaction rolled back");
     }
 
     void giveUp(String why) {

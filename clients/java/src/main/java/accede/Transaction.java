@@ -57,7 +57,7 @@ final class Transaction {
         RUNNING.put(xid, scope);
         try {
             OrmSessions.watch(scope);
-            value = LazyResult.confine(scope, XidContext.in(scope, work));
+            value = XidContext.in(scope, work);
             if (Thread.currentThread().isInterrupted()) {
                 throw new CancellationException("the thread of transaction " + xid + " was interrupted");
             }
