@@ -2,6 +2,7 @@ package accede;
 
 import java.util.Optional;
 import java.util.Set;
+import java.util.concurrent.Callable;
 import java.util.concurrent.CancellationException;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.ExecutionException;
@@ -17,8 +18,10 @@ public final class ReturnedWork {
             "java.util.concurrent.Flow$Publisher", "io.smallrye.mutiny.Uni",
             "io.reactivex.rxjava3.core.ObservableSource", "io.reactivex.rxjava3.core.SingleSource",
             "io.reactivex.rxjava3.core.MaybeSource", "io.reactivex.rxjava3.core.CompletableSource");
-    /** Publishers for which a subscription starts no work, such as that of {@code Mono.just}. */
-    private static final Set<String> WITHOUT_WORK = Set.of("reactor.core.Fuseable$ScalarCallable",
+    /** A publisher that only holds its outcome, as those of {@code Mono.just} and {@code Mono.error} do. */
+    private static final String SCALAR = "reactor.core.Fuseable$ScalarCallable";
+    /** Publishers for which a subscription starts no work. */
+    private static final Set<String> WITHOUT_WORK = Set.of(SCALAR,
             "java.util.concurrent.SubmissionPublisher", "java.net.http.HttpRequest$BodyPublisher");
 
     private ReturnedWork() {
@@ -51,6 +54,13 @@ public final class ReturnedWork {
             if (result != null && isAnyOf(PUBLISHERS, result.getClass()) && !isAnyOf(WITHOUT_WORK, result.getClass())) {
                 XidContext.rollBackOnly(name + " returned work that would run after its transaction; wait for the"
                         + " publisher inside, as with block()");
+            }
+            if (result instanceof Callable<?> scalar && isAnyOf(Set.of(SCALAR), result.getClass())) {
+                try {
+                    scalar.call();
+                } catch (Exception | Error failure) {
+                    XidContext.rollBackOnly(name + " returned a publisher that had failed: " + failure);
+                }
             }
             if (XidContext.scope().rollBackReason() == null) {
                 // In this order, so that a future which fails in between is seen by one of them.

@@ -1,0 +1,21 @@
+import static org.junit.jupiter.api.Assertions.assertEquals;
+
+import java.util.List;
+import org.junit.jupiter.api.Test;
+import reactor.core.publisher.Flux;
+import reactor.core.publisher.Mono;
+
+class ReturnedPublisherTest {
+    @Test
+    void publisherOfAnErrorRollsBack() throws Exception {
+        var error = new IllegalStateException("sold out");
+        for (Object failed : List.of(Mono.error(error), Flux.error(error), Mono.error(new LinkageError("sold out")))) {
+            Support.assertRolledBack("sold out", () -> Support.ACCEDE.transaction("fails", () -> failed));
+        }
+    }
+
+    @Test
+    void publisherOfAValueCommits() throws Exception {
+        assertEquals("tea", Support.ACCEDE.transaction("holds", () -> Mono.just("tea")).block());
+    }
+}
