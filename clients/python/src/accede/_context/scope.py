@@ -111,8 +111,6 @@ class Scope:
     """The `local` that replaces it for late work, once its transaction has committed."""
     refusal: str | None = None
     """Why late work will never be allowed to write."""
-    refusal_after_commit: str | None = None
-    """Why not even a commit will allow that."""
     has_logged_refusal: bool = False
 
     @property
@@ -134,7 +132,6 @@ class Scope:
     def settle(self, refusal: str | None) -> None:
         """Decides what becomes of late work. No refusal means that the transaction committed."""
         if not self.is_settled:
-            refusal = refusal or self.refusal_after_commit
             self.is_finished, self.refusal = True, refusal
             self.successor = None if refusal else Scope(is_local=True)
 

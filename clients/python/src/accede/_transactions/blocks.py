@@ -100,9 +100,10 @@ def decorate(function: Function, block: Callable[[], Any], name: str) -> Functio
             raise TypeError(refusal)
 
     def check(around: object, result: Any) -> Any:
-        # A transaction has further rules, and may replace the result.
-        own = getattr(around, "_check_result", None)
-        return own(result, function) if own else refuse_deferred(result, function, name)
+        # A transaction has further rules.
+        if own := getattr(around, "_check_result", None):
+            own(result)
+        return refuse_deferred(result, function, name)
 
     async def run_async(*args: Any, **kwargs: Any) -> Any:
         async with (around := block()):

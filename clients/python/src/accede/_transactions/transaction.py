@@ -11,7 +11,6 @@ from contextlib import ExitStack, suppress
 from datetime import timedelta
 from typing import Any
 
-from .._context.deferred import refuse_deferred
 from .._context.scope import Function, Hooks, Scope, carry, current_scope, entered
 from .._context.waiting import in_thread, seconds
 from .._context.work import (
@@ -32,7 +31,7 @@ from .commit_hooks import OwnHooks
 from .held_lock import begin, enclosing_coordinator
 from .keys import ARGUMENTS, Key, KeyOptions, keyed
 from .rerun import rerunning
-from .returned_work import check_result
+from .returned_work import refuse_returned_work
 
 
 def transaction(
@@ -113,10 +112,8 @@ class Transaction:
             return rerunning(function, new, self._retries)
         return decorate(function, new, "accede.transaction")
 
-    def _check_result(self, result: Any, function: Callable[..., Any]) -> Any:
-        checked = check_result(self._name, result, self._scope if self._hooks else None)
-        refuse_deferred(result, function, "accede.transaction")
-        return checked
+    def _check_result(self, result: object) -> None:
+        refuse_returned_work(self._name, result)
 
     def __enter__(self) -> str:
         learn_decision()
