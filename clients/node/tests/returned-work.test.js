@@ -1,15 +1,14 @@
 // A transaction's function returns something lazy.
 
 import assert from "node:assert/strict";
-import { AsyncResource } from "node:async_hooks";
 import { randomUUID } from "node:crypto";
-import { createReadStream } from "node:fs";
-import { ServerResponse } from "node:http";
-import { Readable, Writable } from "node:stream";
+import { once } from "node:events";
+import { PassThrough, Readable, Transform, Writable } from "node:stream";
 import { pipeline } from "node:stream/promises";
 import { test } from "node:test";
+import { setTimeout as sleep } from "node:timers/promises";
 
-import { local, transaction } from "accede";
+import { currentXid, local, transaction } from "accede";
 
 import { emails, gate, INSERT, newPool, turnLevelOn, warning } from "./support.js";
 
@@ -33,35 +32,32 @@ test("an Observable or a generator rolls back, and the error names the remedy", 
   assert.deepEqual(await emails(id), []);
 });
 
-/** Each makes a lazy result of some work, and consumes that. */
-const LAZY = {
-  "a generator": [results, (result) => result.next()],
-  "a stream": [(work) => Readable.from(results(work)), (result) => result.toArray()],
-  "a web stream": [
-    (work) => ReadableStream.from(results(work)),
-    (result) => result.getReader().read(),
-  ],
-  "an iterable": [
-    (work) => ({ [Symbol.asyncIterator]: () => results(work) }),
-    (result) => Readable.from(result).toArray(),
-  ],
-  "a bound function": [(work) => AsyncResource.bind(work), (result) => result()],
+/** Each makes a stream of some work. */
+const STREAMS = {
+  "a stream": (work) => Readable.from(results(work)),
+  "the end of a pipe": (work) => {
+    const transform = (_, __, done) => work().then(() => done(), done);
+    return Readable.from(results(() => sleep(50, "tea"))).pipe(new Transform({ transform }));
+  },
 };
 
-for (const [name, [create, consume]] of Object.entries(LAZY)) {
+for (const [name, create] of Object.entries(STREAMS)) {
   test(`${name} can read after the commit, but not write`, async (t) => {
     const [pool, id] = [newPool(t), randomUUID()];
+    const consuming = gate();
     let seen;
     const result = await transaction("test", async () => {
       await pool.query(INSERT, [id]);
       return create(async () => {
+        await consuming;
         seen = await emails(id, pool);
         await pool.query(INSERT, [`${id} later`]);
       });
     });
-    const warned = warning(/returned a lazy result/);
+    const warned = warning(/returned it as a stream/);
+    consuming.open();
     await assert.rejects(
-      local(() => consume(result)),
+      local(() => result.toArray()),
       { code: "0A000" },
     );
     await warned;
@@ -77,20 +73,33 @@ test("the consumer of a returned stream can write", async (t) => {
   assert.deepEqual(await emails(id), [id]);
 });
 
-test("a result that only holds data leaves late work alone", async (t) => {
+test("the listeners and callbacks of a returned stream are not confined", async () => {
+  const xids = [];
+  const note = () => xids.push(currentXid());
+  const later = (_, __, done) => setTimeout(done, 1);
+  const transform = (...args) => later(...args, note());
+  for (const stream of [new Writable({ write: later }), new Transform({ transform })]) {
+    await transaction("test", () => stream);
+    await once(stream.on("finish", note).end("tea", note), "finish");
+  }
+  const failing = await transaction("test", () => new Readable({ read: assert.fail }));
+  await once(failing.on("error", note).destroy(new Error("sold out")), "error");
+  assert.deepEqual(xids, Array(6).fill(undefined));
+});
+
+test("a lazy result leaves late work alone", async (t) => {
   turnLevelOn(t);
   const [pool, id] = [newPool(t), randomUUID()];
-  const response = new ServerResponse({});
-  for (const data of [createReadStream(import.meta.filename), ["tea"].values(), response]) {
+  const streams = [Readable.from(["tea"]), new PassThrough(), new ReadableStream()];
+  for (const lazy of [...streams, "tea".matchAll(/a/g), () => {}]) {
     const ended = gate();
     let late;
-    const result = await transaction("test", () => {
+    await transaction("test", () => {
       late = ended.then(() => pool.query(INSERT, [id + randomUUID()]));
-      return data;
+      return lazy;
     });
     ended.open();
     await late;
-    if (data !== response) assert.notDeepEqual(await Readable.from(result).toArray(), []);
   }
-  assert.equal((await emails(id)).length, 3);
+  assert.equal((await emails(id)).length, 5);
 });

@@ -44,7 +44,7 @@ export class LateWork {
     return this.#outcome === Outcome.COMMITTED && this.#mayWrite;
   }
 
-  /** For a transaction whose result may run code later, which a commit must not let write. */
+  /** For the code of a stream that a transaction has returned, which a commit must not let write. */
   forbidWrites(): void {
     this.#mayWrite = false;
   }
@@ -74,8 +74,7 @@ export class LateWork {
     const isUndecided = this.#outcome === Outcome.ACTIVE || this.#outcome === "unknown";
     let reason = this.#refusalReason;
     if (!isLate) reason = "its response is already streaming; do that first, or in afterCommit";
-    else if (!this.#mayWrite)
-      reason = "that transaction returned a lazy result, such as a stream; consume it inside";
+    else if (!this.#mayWrite) reason = "that transaction returned it as a stream; consume it inside";
     else if (origin === "withXid" && isUndecided)
       reason = blameChecks("its withXid has ended; await it there");
     const text =

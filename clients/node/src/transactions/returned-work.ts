@@ -1,22 +1,22 @@
 // Results of a transaction's function that stand for work which has yet to run.
 
-import { ReadStream } from "node:fs";
 import { IncomingMessage } from "node:http";
 import { types } from "node:util";
 
 import { checkedRefusal } from "../context/checks.js";
-import { bound, type Context, currentContext, inheritedScope, runIn } from "../context/current.js";
-import { wrap } from "../context/hook.js";
+import {
+  boundToCaller,
+  type Context,
+  currentContext,
+  inheritedScope,
+  runIn,
+} from "../context/current.js";
+import { once, wrap } from "../context/hook.js";
 import type { Scope } from "../context/scope.js";
+import { newScope } from "../coordinator/new-scope.js";
 
 type Members = Partial<Record<PropertyKey, unknown>>;
-type Method = (...args: unknown[]) => unknown;
-
-/** The methods through which a consumer makes an iterator or a stream run its code. */
-const STEPS = ["next", "return", "throw", "_read", "_write", "_writev", "_final", "_destroy"];
-/** The methods that return an object with such steps. */
-const OPENERS = [Symbol.asyncIterator, "getReader"];
-const COLLECTION_ITERATOR = /^\[object (Array|Map|Set|String) Iterator\]$/;
+type Stream = Record<"_read" | "_transform" | "_flush" | "emit", unknown> & NodeJS.EventEmitter;
 
 /**
  * Throws if the result is work that the transaction would miss. The work of an inner transaction
@@ -35,45 +35,42 @@ export function refuseReturnedWork(name: string, work: unknown, result: unknown,
 }
 
 /**
- * Lets a lazy result read after the commit, but not write. Its writes cannot be told from the
- * scope's other late work, which therefore cannot write either.
+ * Lets the code of a returned readable stream read, but not write. That code gets a scope of its own,
+ * so the transaction's late work and the stream's listeners run where they otherwise would.
  */
-export function confineLazyResult(scope: Scope, result: unknown): void {
-  if (!isLazy(result)) return;
-  scope.late.forbidWrites();
-  bindSteps(scope, result as Members);
-}
-
-/** A generator runs in the context of its consumer, which may be an ordinary request. */
-function bindSteps(scope: Scope, lazy: Members): void {
-  const replace = (name: PropertyKey, create: (method: Method) => Method): void => {
-    if (!hasMethod(lazy, name)) return;
-    const value = bound(scope, create(lazy[name] as Method));
-    Reflect.defineProperty(lazy, name, { value, configurable: true, writable: true });
-  };
-  const isReadable = hasMethod(lazy, "_read") && hasMethod(lazy, "emit");
-  if (isReadable) emitToConsumer(scope, lazy as Record<"read" | "emit", Method>);
-  for (const name of isReadable ? STEPS : [...STEPS, "read"]) replace(name, (step) => step);
-  for (const name of OPENERS) {
-    replace(name, (open) => (...args) => {
-      const reader = open.apply(lazy, args);
-      if (reader !== lazy) bindSteps(scope, Object(reader) as Members);
-      return reader;
-    });
-  }
-}
-
-/** The listeners and the destinations of a stream are its consumer's code, which may write. */
-function emitToConsumer(scope: Scope, stream: Record<"read" | "emit", Method>): void {
-  let consumer: Context = scope;
-  wrap(stream, "read", (_, args, read) => {
-    if (inheritedScope() !== scope) consumer = currentContext();
-    return read(...args);
+export function confineReturnedStream(scope: Scope, result: unknown): void {
+  const isReadable = hasMethod(result, "_read") && hasMethod(result, "listenerCount");
+  if (!isReadable || result instanceof IncomingMessage) return;
+  const stream = result as Stream;
+  const isDuplex = hasMethod(stream, "_write");
+  // Otherwise, its consumer may feed it, and the steps are then the consumer's work.
+  const hasSource = !isDuplex || stream.listenerCount("unpipe") > 0;
+  const steps = isDuplex ? (["_transform", "_flush"] as const) : (["_read"] as const);
+  once(stream, () => {
+    const closed = readOnlyCopy(scope);
+    let caller: Context;
+    for (const name of steps.filter((step) => hasMethod(stream, step))) {
+      wrap(stream, name, (_, args, step) => {
+        if (!hasSource && inheritedScope() !== scope) return step(...args);
+        if (currentContext() !== closed) caller = currentContext();
+        // Only the last argument of a transform is its callback, since a chunk may be a function too.
+        const given = [...args.slice(0, -1), ...boundToCaller(args.slice(-1))];
+        return runIn(closed, () => step(...given));
+      });
+    }
+    wrap(stream, "emit", (_, args, emit) =>
+      currentContext() === closed ? runIn(caller, () => emit(...args)) : emit(...args),
+    );
   });
-  // Only the stream's source listens for "drain".
-  wrap(stream, "emit", (_, args, emit) =>
-    runIn(args[0] === "drain" ? scope : consumer, () => emit(...args)),
-  );
+}
+
+function readOnlyCopy({ xid, deadline, calls }: Scope): Scope {
+  const copy = newScope(xid, "transaction", deadline);
+  copy.calls = calls;
+  copy.late.forbidWrites();
+  copy.work.close();
+  copy.end();
+  return copy;
 }
 
 /** A subject also has `next`, and a subscription to it starts nothing. */
@@ -81,15 +78,6 @@ function isColdObservable(result: unknown): boolean {
   const key = (Symbol as { observable?: symbol }).observable ?? "@@observable";
   const isObservable = hasMethod(result, key) || hasMethod(result, "@@observable");
   return isObservable && hasMethod(result, "subscribe") && !hasMethod(result, "next");
-}
-
-function isLazy(result: unknown): boolean {
-  if (result instanceof ReadStream || result instanceof IncomingMessage) return false;
-  // A server's response, which a handler often returns, has neither method.
-  if (hasMethod(result, Symbol.asyncIterator) || hasMethod(result, "_write")) return true;
-  if (typeof result === "function") return true;
-  const isIterator = hasMethod(result, Symbol.iterator) && hasMethod(result, "next");
-  return isIterator && !COLLECTION_ITERATOR.test(Object.prototype.toString.call(result));
 }
 
 /** Asks with `in` first, because a proxy may invent any member, or throw for an unknown one. */

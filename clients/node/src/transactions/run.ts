@@ -28,7 +28,7 @@ import { scopeToJoin } from "./joining.js";
 import { Key, type KeyOptions } from "./key.js";
 import { runHooks, runHooksLater } from "./outcome-hooks.js";
 import { forbidEnclosingRetries } from "./retry.js";
-import { confineLazyResult, refuseReturnedWork } from "./returned-work.js";
+import { confineReturnedStream, refuseReturnedWork } from "./returned-work.js";
 
 const FIRST_PAUSE_MS = 20;
 const LONGEST_PAUSE_MS = 1000;
@@ -175,7 +175,7 @@ function runJoined<T>(outer: Scope, name: string, run: () => Promise<T>, key?: K
 /** Runs the work, finishes the scope, and throws unless the transaction may commit. */
 async function runToEnd<T>(scope: Scope, run: (scope: Scope) => Promise<T>, key?: Key): Promise<T> {
   const result = await run(scope);
-  confineLazyResult(scope, result);
+  confineReturnedStream(scope, result);
   const pending = await scope.work.closeAndCheck();
   if (pending === undefined) scope.checkConflict();
   if (key && (scope.rollbackReason ?? pending) === undefined) {
