@@ -15,13 +15,16 @@ const program = (listener) => `
   import { middleware } from "accede";
 
   const join = middleware();
-  const fail = async (request, response) => {
-    await sleep(1);
+  const failAfter = (awaited) => async (request, response) => {
+    await awaited();
     response.writeHead(409).end();
     throw new Error("sold out");
   };
-  const handled = (...args) => {
-    const result = fail(...args);
+  const fail = failAfter(() => sleep(1));
+  const afterThenable = failAfter(() => ({ then: (resolve) => setTimeout(resolve, 1) }));
+  const afterValue = failAfter(() => 1);
+  const handled = (handle) => (...args) => {
+    const result = handle(...args);
     result.catch(() => {});
     return result;
   };
@@ -49,10 +52,14 @@ const program = (listener) => `
 `;
 
 for (const [listener, event] of [
-  ['await app("express4", handled)', ""],
+  ['await app("express4", handled(fail))', ""],
+  ['await app("express4", handled(afterThenable))', ""],
+  ['await app("express4", afterThenable)', "unhandledRejection"],
+  ['await app("express4", afterValue)', "unhandledRejection"],
   ['await app("express4", fail)', "unhandledRejection"],
   ['await app("express", fail)', ""],
-  ["bare(handled)", ""],
+  ["bare(handled(afterValue))", ""],
+  ["bare(afterThenable)", "unhandledRejection"],
   ["bare(fail)", "unhandledRejection"],
   ["bare(throwing)", "uncaughtException"],
 ]) {
