@@ -113,7 +113,7 @@ func (c Client) start(ctx context.Context, method string) (context.Context, ende
 			isAcceptable := c.Lenient || code == codes.OK || (slices.Contains(c.Allow, code) && !slices.Contains(unanswered, code))
 			call.Answered(how, isAcceptable, len(trailer.Get(accede.RollBackOnlyHeader)) > 0)
 			if code == codes.OK && !c.Lenient {
-				if err := call.CheckJoined(callID, header.Get); err != nil {
+				if err := call.CheckJoined(callID, both.Get); err != nil {
 					refusal = status.Error(codes.FailedPrecondition, err.Error())
 				}
 			} else if isAcceptable && !c.Lenient {

@@ -42,6 +42,13 @@ var faults = []codes.Code{
 	codes.ResourceExhausted,
 }
 
+// mayBeRetried reports whether a retry policy is likely to name the error's code. An outer interceptor may turn any
+// other error into a success, whose confirmation callers expect in the header.
+func mayBeRetried(err error) bool {
+	s, hasCode := status.FromError(err)
+	return hasCode && (s.Code() == codes.Aborted || slices.Contains(faults, s.Code()))
+}
+
 // Unary is a [grpc.UnaryServerInterceptor].
 func (s Server) Unary(ctx context.Context, request any, info *grpc.UnaryServerInfo, handler grpc.UnaryHandler) (any, error) {
 	var response any
@@ -88,7 +95,7 @@ func (s Server) serve(ctx context.Context, method string, handle func(context.Co
 		if joined.HasXID() {
 			hasFailed := hasPanicked || result != nil
 			// The caller's retry policy applies only to an error without a header.
-			if hasFailed && joined.IsRepeatHarmless() {
+			if (hasPanicked || mayBeRetried(result)) && joined.IsRepeatHarmless() {
 				served.confirm(grpc.SetTrailer)
 			}
 			served.confirm(grpc.SetHeader)

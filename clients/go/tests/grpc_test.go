@@ -3,6 +3,7 @@ package tests
 import (
 	"cmp"
 	"context"
+	"errors"
 	"io"
 	"net"
 	"sync/atomic"
@@ -45,6 +46,10 @@ func dial(
 	server := grpc.NewServer(grpc.ChainUnaryInterceptor(inbound.Unary), grpc.ChainStreamInterceptor(inbound.Stream))
 	pb.RegisterTestServiceServer(server, grpcService{handle: handle})
 	grpc_health_v1.RegisterHealthServer(server, health.NewServer())
+	return connectGRPC(t, server, outbound, more...)
+}
+
+func connectGRPC(t *testing.T, server *grpc.Server, outbound accedegrpc.Client, more ...grpc.DialOption) *grpc.ClientConn {
 	listener := must(net.Listen("tcp", "127.0.0.1:0"))
 	go server.Serve(listener)
 	t.Cleanup(server.Stop)
@@ -244,5 +249,26 @@ func TestGRPCHandlerMaySendItsOwnHeader(t *testing.T) {
 		check(t, accede.Transaction(t.Context(), "greets", func(ctx context.Context) error {
 			return call(ctx, pb.NewTestServiceClient(conn))
 		}))
+	}
+}
+
+func TestGRPCOuterInterceptorMayTurnAnErrorIntoASuccess(t *testing.T) {
+	t.Setenv("ACCEDE_SAFETY", "1")
+	forgive := func(ctx context.Context, request any, _ *grpc.UnaryServerInfo, next grpc.UnaryHandler) (any, error) {
+		next(ctx, request)
+		return &pb.Empty{}, nil
+	}
+	// Older callers look only at the header.
+	for failure, inHeader := range map[error]int{
+		errors.New("no rows"): 1, status.Error(codes.NotFound, ""): 1, status.Error(codes.Unavailable, ""): 0,
+	} {
+		server := grpc.NewServer(grpc.ChainUnaryInterceptor(forgive, accedegrpc.Server{}.Unary))
+		pb.RegisterTestServiceServer(server, grpcService{handle: func(context.Context, func()) error { return failure }})
+		var header metadata.MD
+		check(t, accede.Transaction(t.Context(), "forgives", func(ctx context.Context) error {
+			client := pb.NewTestServiceClient(connectGRPC(t, server, accedegrpc.Client{}))
+			return errorOf(client.EmptyCall(ctx, &pb.Empty{}, grpc.Header(&header)))
+		}))
+		equal(t, len(header.Get(accede.JoinedHeader)), inHeader)
 	}
 }

@@ -367,6 +367,27 @@ def test_a_retry_policy_repeats_a_grpc_call_that_had_no_effect(kind, level):
     assert not script
 
 
+def test_a_grpc_success_may_confirm_in_its_trailers(level):
+    def handle(request, context):
+        sent = dict(context.invocation_metadata())
+        confirmation = [("x-accede-joined", sent["x-accede-xid"]), (CALL, sent[CALL])]
+        context.set_trailing_metadata(confirmation)
+        return b"ok"
+
+    methods = {"run": grpc.unary_unary_rpc_method_handler(handle)}
+    server = grpc.server(
+        ThreadPoolExecutor(1), [grpc.method_handlers_generic_handler("test", methods)]
+    )
+    address = f"127.0.0.1:{server.add_insecure_port('127.0.0.1:0')}"
+    server.start()
+    try:
+        channel = accede.grpc.install(grpc.insecure_channel(address, OPTIONS))
+        with channel, accede.transaction("test"):
+            assert channel.unary_unary("/test/run")(b"") == b"ok"
+    finally:
+        server.stop(None)
+
+
 @pytest.mark.parametrize("kind", ["sync", "aio"])
 def test_grpc_clients_send_an_id_above_their_retries_and_need_its_echo(kind, level, monkeypatch):
     policy = {"maxAttempts": 2, "initialBackoff": "0.01s", "maxBackoff": "0.01s"}

@@ -75,11 +75,12 @@ class _GrpcCall(Call):
         code = _result_now(self._call.code())
         headers = _result_now(self._call.initial_metadata()) or ()
         trailers = _result_now(self._call.trailing_metadata()) or ()
-        written = _values([*headers, *trailers], WRITTEN)
+        both = [*headers, *trailers]
+        written = _values(both, WRITTEN)
         note_written(self._scope, written)
         self._note_answered()
         if self._strict and code is grpc.StatusCode.OK:
-            self.check_joined({it: _values(headers, it) for it in (JOINED, CALL)}, self._call_id)
+            self.check_joined({it: _values(both, it) for it in (JOINED, CALL)}, self._call_id)
         elif self._strict and code in self._allow:
             self.check_allowed(code.name, written)
 
