@@ -114,7 +114,8 @@ func withOnwardCallID(r *http.Request, s *scope.Scope) *http.Request {
 //
 // If the context of handle has an XID, put that into the [JoinedHeader] of the response, and copy the request's
 // [CallHeader]. A repeat of a call is an IncompleteError, and handle does not run. To tell a redirect from a repeat,
-// pass the request's method and path among the headers, as ":method" and ":path".
+// pass the request's method and path among the headers, as ":method" and ":path". Unlike Handler, Serve does not
+// replace the call's id, so remove that header from a request that you pass on.
 func (m Middleware) Serve(ctx context.Context, headers http.Header, handle func(context.Context) error) (err error) {
 	ctx = scope.WithLocals(ctx)
 	s, isNew, err := m.scopeFor(ctx, headers, false)
