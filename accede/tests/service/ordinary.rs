@@ -136,16 +136,19 @@ async fn lock_timeout_ends_the_wait_for_an_undecided_row() -> Result<()> {
     let order = Options::new("order").timeout(LONG);
     let global = accede.client().begin(order).await?;
     global.scope(insert(&pool, "sea")).await?;
-    for sql in [
-        LOCK_ROWS,
-        "SET LOCAL lock_timeout = '50ms'; SELECT FROM booking WHERE room = 'sea' FOR UPDATE",
-    ] {
-        let mut tx = local(pool.begin()).await?;
-        let locked = tokio::time::timeout(SOON, tx.execute(sql)).await?;
-        let error = locked.expect_err("the row is undecided");
-        let code = error.as_database_error().and_then(|error| error.code());
-        assert_eq!(code.as_deref(), Some("55P03"), "{error}");
-    }
+    let error = local(pool.execute(LOCK_ROWS)).await.expect_err("undecided");
+    let code = error.as_database_error().and_then(|error| error.code());
+    assert_eq!(code.as_deref(), Some("55P03"), "{error}");
+
+    // A coordinator that has just started lets no wait time out, so here the agent gives up by itself.
+    let mut tx = local(pool.begin()).await?;
+    tx.execute("SET LOCAL lock_timeout = '50ms'").await?;
+    let lock = tx.execute("SELECT FROM booking WHERE room = 'sea' FOR UPDATE");
+    let error = tokio::time::timeout(SOON, lock)
+        .await?
+        .expect_err("undecided");
+    let is_refused = error.to_string().contains("the coordinator refused");
+    assert!(is_refused, "{error}");
     Ok(())
 }
 

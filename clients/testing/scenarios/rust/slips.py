@@ -26,18 +26,18 @@ _TAKE = ["add", "ann", -1]
 
 
 def slip(
-    *warnings: str, entries: str = "a", balance: int = 100, survivors: str = ""
+    *warnings: str, entries: str = "a", balance: int = 100, survivors: str = "", reason: str = ""
 ) -> Callable[[Slip], None]:
     """Without the level, `entries` and `balance` commit.
 
-    With it, `survivors` remain, and the first warning's text is in the reason for the rollback.
+    With it, `survivors` remain, and the rollback's reason has `reason`, or else the first warning.
     """
 
     def check(play: Slip, world: RustWorld) -> None:
         if world.has_all_checks:
             play(world)
             same(_outcome(world), ("ROLLED_BACK", set(survivors.split()), 100))
-            assert warnings[0] in world.reason(), world.reason()
+            assert (reason or warnings[0]) in world.reason(), world.reason()
             return
         # A process that has met this kind of slip before would not log it.
         world.servers.restart_rust()
@@ -110,7 +110,8 @@ def a_local_transaction_that_is_open_at_the_commit(world: RustWorld) -> None:
     world.run(transaction(A, ["pending", "b"]))
 
 
-@slip("begin the global transaction first", entries="a b")
+# The level refuses the write, and the function returns that error.
+@slip("begin the global transaction first", entries="a b", reason="returned an error")
 def a_local_transaction_that_began_before_the_global_one(world: RustWorld) -> None:
     def pay(headers: Mapping[str, str], body: bytes) -> int:
         return world.call(headers["x-accede-xid"], B).status
