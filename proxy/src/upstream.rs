@@ -2,7 +2,7 @@
 
 use std::io;
 
-use accede_connect::{DatabaseUrl, TlsMode};
+use accede_connect::{DatabaseUrl, ServerTls, TlsMode};
 use accede_proxy_wire::{ErrorResponse, codes, startup::TLS_REQUEST};
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
@@ -14,7 +14,6 @@ use crate::{
     Error,
     limits::CONNECT_TIMEOUT,
     stream::{self, Stream},
-    tls::ServerTls,
 };
 
 pub(crate) struct Upstream {
@@ -74,7 +73,7 @@ impl Upstream {
         }
         plain.write_all(&TLS_REQUEST).await?;
         match plain.read_u8().await? {
-            b'S' => self.tls.encrypt(&self.url, plain).await,
+            b'S' => Ok(Box::new(self.tls.encrypt(&self.url, plain).await?)),
             b'N' if mode == TlsMode::Prefer => Ok(plain),
             _ => Err(io::Error::other(
                 "the server does not offer TLS, which sslmode in the proxy's URL requires",

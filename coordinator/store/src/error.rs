@@ -61,6 +61,9 @@ impl From<sqlx::Error> for Failure {
 }
 
 fn cause(error: &dyn DatabaseError) -> Cause {
+    if accede_connect::is_tls_failure(error) {
+        return Cause::UrlOptions;
+    }
     if let Some(error) = error.try_downcast_ref::<MySqlDatabaseError>() {
         return match error.number() {
             number if accede_connect::is_mysql_login_error(number) => Cause::Login,

@@ -12,7 +12,8 @@ use tokio::time::sleep;
 use url::Url;
 
 use crate::{
-    DatabaseUrl, Kind, Secrets, TlsMode, limits::REREAD_SECRETS, password::Password, url::Target,
+    DatabaseUrl, Kind, Secrets, TlsMode, limits::REREAD_SECRETS, password::Password, tunnel,
+    url::Target,
 };
 
 /// The options of sqlx for PostgreSQL or MySQL.
@@ -64,13 +65,13 @@ impl Driver for PgConnectOptions {
         if let Some(password) = &secrets.password {
             self = self.password(password);
         }
-        if let Some(pem) = &secrets.authorities {
+        if let Some(pem) = &secrets.certificates.authorities {
             self = self.ssl_root_cert_from_pem(pem.as_bytes().to_vec());
         }
-        if let Some(pem) = &secrets.certificate {
+        if let Some(pem) = &secrets.certificates.certificate {
             self = self.ssl_client_cert_from_pem(pem.as_bytes());
         }
-        if let Some(pem) = &secrets.key {
+        if let Some(pem) = &secrets.certificates.key {
             self = self.ssl_client_key_from_pem(pem.as_bytes());
         }
         self.ssl_mode(match url.tls.mode {
@@ -115,13 +116,13 @@ impl Driver for MySqlConnectOptions {
         if matches!(url.password, Password::File(_)) && url.tls.mode == TlsMode::VerifyFull {
             self = self.enable_cleartext_plugin(true);
         }
-        if let Some(pem) = &secrets.authorities {
+        if let Some(pem) = &secrets.certificates.authorities {
             self = self.ssl_ca_from_pem(pem.as_bytes().to_vec());
         }
-        if let Some(pem) = &secrets.certificate {
+        if let Some(pem) = &secrets.certificates.certificate {
             self = self.ssl_client_cert_from_pem(pem.as_bytes());
         }
-        if let Some(pem) = &secrets.key {
+        if let Some(pem) = &secrets.certificates.key {
             self = self.ssl_client_key_from_pem(pem.as_bytes());
         }
         self.ssl_mode(match url.tls.mode {
@@ -152,8 +153,8 @@ type Apply<O> = fn(O, &DatabaseUrl, &Secrets) -> O;
 pub struct Login<O> {
     /// The options, with the secrets as they were when the URL was parsed.
     pub options: O,
-    /// The URL's option of this name, which sqlx's options do not reveal.
-    hostaddr: Option<String>,
+    /// The URL's address. sqlx's options do not reveal `hostaddr`, and may lead to a tunnel.
+    address: Option<String>,
     files: Option<(Arc<DatabaseUrl>, Apply<O>)>,
 }
 
@@ -180,19 +181,22 @@ impl<O: Driver> Login<O> {
                 "the database URL {url} is for another kind of server"
             ));
         }
+        let address = Some(url.address());
+        let url = &tunnel::redirect(url)?;
         let apply: Apply<O> = O::with_secrets;
         let options = apply(O::without_secrets(&url.for_sqlx)?, url, &url.secrets()?);
         options.prepare_tls();
         Ok(Self {
             options,
-            hostaddr: url.hostaddr.clone(),
+            address,
             files: url.names_files().then(|| (Arc::new(url.clone()), apply)),
         })
     }
 
     /// The same as [`DatabaseUrl::address`].
     pub(crate) fn address(&self) -> String {
-        self.options.target().address(self.hostaddr.clone())
+        let from_options = || self.options.target().address(None);
+        self.address.clone().unwrap_or_else(from_options)
     }
 }
 
@@ -201,7 +205,7 @@ impl<O: ConnectOptions> Login<O> {
     pub fn fixed(options: O) -> Self {
         Self {
             options,
-            hostaddr: None,
+            address: None,
             files: None,
         }
     }

@@ -102,7 +102,8 @@ const REMEDIES: [(&str, &str); 5] = [
     ("BadSignature", UNTRUSTED),
     (
         "not valid for name",
-        "use a host that is a subjectAltName of the server's certificate",
+        "use a host that is a subjectAltName of the server's certificate, or if it has none, write \
+         sslmode=verify-ca",
     ),
 ];
 
@@ -118,7 +119,11 @@ pub fn explain(error: &sqlx::Error) -> String {
     {
         return format!("error returned from database: {}", error.message());
     }
-    let text = error.to_string();
+    with_remedy(error.to_string())
+}
+
+/// Appends the remedy, if the text is that of a certificate error.
+pub(crate) fn with_remedy(text: String) -> String {
     match REMEDIES.iter().find(|(name, _)| text.contains(name)) {
         Some((_, remedy)) => format!("{text}: {remedy}"),
         None => text,

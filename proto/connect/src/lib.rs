@@ -17,6 +17,8 @@ mod password;
 mod probe;
 mod secrets;
 pub mod semi_sync;
+mod server_tls;
+mod tunnel;
 mod url;
 
 pub use self::{
@@ -24,5 +26,7 @@ pub use self::{
     error::{Problem, explain, is_mysql_login_error, is_refused_login},
     probe::{HAS_IDENTITY, Health, Probe, Server},
     secrets::Secrets,
+    server_tls::{ServerTls, unverified_connector},
+    tunnel::is_tls_failure,
     url::{Authorities, DatabaseUrl, Kind, TlsMode},
 };

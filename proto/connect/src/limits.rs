@@ -24,3 +24,11 @@ pub const PING_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How long before a listener's certificate expires the warnings begin.
 pub const CERTIFICATE_NOTICE: Duration = Duration::from_secs(14 * 24 * 3600);
+
+/// How long a tunnel waits for both handshakes of a connection. sqlx's pools give up no later by
+/// default.
+pub const TUNNEL_HANDSHAKES: Duration = Duration::from_secs(30);
+
+/// How long a tunnel pauses after it has failed to accept a connection, as for a lack of file
+/// descriptors.
+pub const TUNNEL_ACCEPT_PAUSE: Duration = Duration::from_millis(100);

@@ -8,7 +8,9 @@ use std::{
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use rustls::RootCertStore;
 
-use crate::{Authorities, DatabaseUrl, TlsMode, certificate::read_text, password::Password};
+use crate::{
+    Authorities, DatabaseUrl, TlsMode, certificate::read_text, password::Password, url::Tls,
+};
 
 /// The system's authorities as PEM, without those on which sqlx would fail.
 static SYSTEM: LazyLock<Arc<str>> = LazyLock::new(|| {
@@ -25,6 +27,12 @@ static SYSTEM: LazyLock<Arc<str>> = LazyLock::new(|| {
 #[derive(Clone, PartialEq, Eq)]
 pub struct Secrets {
     pub(crate) password: Option<String>,
+    pub(crate) certificates: Certificates,
+}
+
+/// The PEM texts of a URL's `sslrootcert`, `sslcert` and `sslkey`.
+#[derive(Clone, Default, PartialEq, Eq)]
+pub(crate) struct Certificates {
     pub(crate) authorities: Option<Arc<str>>,
     pub(crate) certificate: Option<Arc<str>>,
     pub(crate) key: Option<Arc<str>>,
@@ -54,20 +62,32 @@ fn read_pem(option: &str, file: &Path) -> Result<Arc<str>, String> {
     }
 }
 
+impl Tls {
+    /// Reads the authorities, if the mode verifies the server.
+    pub(crate) fn read_authorities(&self) -> Result<Option<Arc<str>>, String> {
+        let authorities = (self.mode >= TlsMode::VerifyCa).then(|| self.authorities.read());
+        authorities.transpose()
+    }
+
+    pub(crate) fn read_certificates(&self) -> Result<Certificates, String> {
+        let read = |option, file: Option<&Path>| file.map(|file| read_pem(option, file));
+        Ok(Certificates {
+            authorities: self.read_authorities()?,
+            certificate: read("sslcert", self.certificate.as_deref()).transpose()?,
+            key: read("sslkey", self.key.as_deref()).transpose()?,
+        })
+    }
+}
+
 impl DatabaseUrl {
     /// Reads the password and the certificates.
     ///
     /// # Errors
     /// Names the file that cannot be read.
     pub fn secrets(&self) -> Result<Secrets, String> {
-        let tls = &self.tls;
-        let read = |option, file: Option<&Path>| file.map(|file| read_pem(option, file));
-        let authorities = (tls.mode >= TlsMode::VerifyCa).then(|| tls.authorities.read());
         Ok(Secrets {
             password: self.password()?,
-            authorities: authorities.transpose()?,
-            certificate: read("sslcert", tls.certificate.as_deref()).transpose()?,
-            key: read("sslkey", tls.key.as_deref()).transpose()?,
+            certificates: self.tls.read_certificates()?,
         })
     }
 

@@ -132,12 +132,6 @@ impl DatabaseUrl {
         self.tls.mode
     }
 
-    /// Who may have signed the server's certificate, if the mode verifies it.
-    #[must_use]
-    pub fn authorities(&self) -> &Authorities {
-        &self.tls.authorities
-    }
-
     /// What the caller should log about the URL, which may be parsed before logging begins.
     #[must_use]
     pub fn warnings(&self) -> &[String] {

@@ -105,7 +105,7 @@ impl Peers {
                 .clone()
                 .unwrap_or_else(|| listener.address().to_string()),
         };
-        let connector = tls::connector(None, false)?;
+        let connector = accede_connect::unverified_connector().map_err(Error::Setting)?;
         Ok((
             Self {
                 own,

@@ -2,11 +2,11 @@
 
 use std::io;
 
-use accede_connect::{DatabaseUrl, TlsMode};
+use accede_connect::{DatabaseUrl, ServerTls, TlsMode};
 use accede_proxy_wire::mysql::{Error as ClientError, codes};
 use tokio::time::timeout;
 
-use crate::{Error, limits::CONNECT_TIMEOUT, stream::Stream, tls::ServerTls, upstream::dial};
+use crate::{Error, limits::CONNECT_TIMEOUT, stream::Stream, upstream::dial};
 
 pub(super) struct Upstream {
     url: DatabaseUrl,
@@ -52,7 +52,7 @@ impl Upstream {
     }
 
     pub(super) async fn encrypt(&self, plain: Stream) -> io::Result<Stream> {
-        self.tls.encrypt(&self.url, plain).await
+        Ok(Box::new(self.tls.encrypt(&self.url, plain).await?))
     }
 
     /// Logs a failure to connect, and returns the client's error.

@@ -13,8 +13,13 @@ const NOT_PINNED: &str = "the database URL verifies the certificate's authority 
     and Accede's own connections trust the public authorities too, so they would accept any public \
     certificate; write sslmode=verify-full";
 
+const HOW_TO_PIN: &str = "if the certificate names no host, name its authority with sslrootcert=FILE \
+    and set ACCEDE_SAFETY=1, which then trusts no other";
+
 const NOT_VERIFIED: &str = "sslrootcert has no effect with sslmode=prefer, which is the default and \
     verifies no certificate; write sslmode=verify-full";
+
+const HOW_TO_VERIFY_CA: &str = "if the certificate names no host, write sslmode=verify-ca";
 
 /// How strictly a connection is protected, from the weakest mode to the strongest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -40,9 +45,11 @@ pub enum Authorities {
     File(PathBuf),
 }
 
-#[derive(Clone)]
+#[derive(Clone, PartialEq, Eq)]
 pub(crate) struct Tls {
     pub(crate) mode: TlsMode,
+    /// Whether sqlx's connections must trust nothing but `authorities`, which takes a tunnel.
+    pub(crate) is_pinned: bool,
     pub(crate) authorities: Authorities,
     pub(crate) certificate: Option<PathBuf>,
     pub(crate) key: Option<PathBuf>,
@@ -98,19 +105,27 @@ impl Tls {
         if kind == Kind::Postgres && target.socket.is_some() {
             mode = TlsMode::Disable;
         }
+        // Without the level, a public certificate has always been accepted beside the file's.
+        let is_pinned = checks::has_level()
+            && mode == TlsMode::VerifyCa
+            && authorities.is_some()
+            && target.socket.is_none();
         let weakness = match mode {
-            TlsMode::VerifyCa => Some(NOT_PINNED),
-            TlsMode::Prefer if names_authorities => Some(NOT_VERIFIED),
+            TlsMode::VerifyCa if !is_pinned => Some((NOT_PINNED, HOW_TO_PIN)),
+            TlsMode::Prefer if names_authorities => Some((NOT_VERIFIED, HOW_TO_VERIFY_CA)),
             _ => None,
         };
-        match weakness {
-            Some(weakness) if checks::has_level() => {
-                return Err(format!("{weakness}, which ACCEDE_SAFETY=1 requires"));
+        if let Some((weakness, alternative)) = weakness {
+            if checks::has_level() {
+                return Err(format!(
+                    "{weakness}, which ACCEDE_SAFETY=1 requires; {alternative}"
+                ));
             }
-            _ => options.warnings.extend(weakness.map(str::to_owned)),
+            options.warnings.push(format!("{weakness}; {alternative}"));
         }
         Ok(Self {
             mode,
+            is_pinned,
             authorities: authorities.unwrap_or(Authorities::System),
             certificate: certificate.filter(|_| mode != TlsMode::Disable),
             key: key.filter(|_| mode != TlsMode::Disable),

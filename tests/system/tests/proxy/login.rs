@@ -43,7 +43,7 @@ pub(crate) fn certificates(folder: &Path) -> Result<[String; 3]> {
 }
 
 /// Enables TLS and password logins. The server writes the files itself, so that its user owns them.
-async fn secure(f: &Fixture, certificate: &str, key: &str) -> Result<()> {
+pub(crate) async fn secure(f: &Fixture, certificate: &str, key: &str) -> Result<()> {
     let rules = "host all postgres 127.0.0.1/32 trust\nhost all app 127.0.0.1/32 scram-sha-256\n";
     let [certificate, key] = [certificate, key].map(std::fs::read_to_string);
     let mut admin = f.client().await?;

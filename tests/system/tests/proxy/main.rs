@@ -21,6 +21,7 @@ mod migrations;
 mod mysql;
 mod operation;
 mod ordinary;
+mod pinned;
 mod plain;
 mod races;
 mod required;

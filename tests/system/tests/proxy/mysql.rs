@@ -31,7 +31,7 @@ CREATE TABLE part (id int PRIMARY KEY, item int, FOREIGN KEY (item) REFERENCES i
 INSERT INTO part VALUES (1, 1), (2, 1)";
 
 /// The statement that most tests run.
-const TAKE: &str = "UPDATE stock SET count = count - 1 WHERE product = 1";
+pub(crate) const TAKE: &str = "UPDATE stock SET count = count - 1 WHERE product = 1";
 
 /// A coordinator, a database and a proxy.
 struct Fixture {
@@ -49,7 +49,7 @@ impl std::ops::Deref for Fixture {
 }
 
 /// Creates the tables in an empty database.
-async fn fill(url: &str) -> Result<()> {
+pub(crate) async fn fill(url: &str) -> Result<()> {
     let (port, database) = port_and_database(url)?;
     let mut direct = Client::connect(port, &database, MULTI_STATEMENTS).await?;
     direct.run(TABLES).await?;
