@@ -303,3 +303,6 @@ impl Writes {
         self.count > 0
     }
 }
+
+#[cfg(test)]
+mod tests;
