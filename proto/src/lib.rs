@@ -11,6 +11,8 @@ pub mod cloud_event;
 #[doc(hidden)]
 pub mod effects;
 pub mod header;
+#[doc(hidden)]
+pub mod lost_writes;
 pub mod message;
 #[doc(hidden)]
 pub mod retryable;

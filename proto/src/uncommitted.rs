@@ -44,9 +44,9 @@ impl Uncommitted {
         };
     }
 
-    /// Notes an UPDATE or a DELETE that has changed rows. It does not outweigh a miss, because an ORM
-    /// sends a whole batch before it looks at the counts.
-    pub fn note_update(&mut self) {
+    /// Notes an UPDATE or a DELETE that has changed rows, and may be part of a batch. It does not
+    /// outweigh a miss, because an ORM sends a whole batch before it looks at the counts.
+    pub fn note_batched_update(&mut self) {
         let has_missed = self.last_write == LastWrite::Missed;
         self.note_write(true);
         if has_missed {
@@ -119,7 +119,7 @@ mod tests {
             for event in events.split(' ') {
                 match event {
                     "write" | "miss" => changes.note_write(event == "write"),
-                    "update" => changes.note_update(),
+                    "update" => changes.note_batched_update(),
                     "conflict" => changes.note_conflict(),
                     "set" => changes.note_savepoint(),
                     "release" => changes.note_release(),

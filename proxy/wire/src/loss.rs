@@ -1,24 +1,14 @@
-//! Decides, for every mode and database, whether a local transaction has lost writes without which
-//! its global transaction must not commit.
-//!
-//! | The local transaction | The loss |
-//! |---|---|
-//! | has written, and its COMMIT fails, or its connection to the database | is certain, but may be repeated |
-//! | has written, and its COMMIT has no known outcome, or follows a failure | is certain |
-//! | has written, and the client rolls it back after a failed statement | is suspected |
-//! | has a write that fails | is suspected |
-//! | has changes, and the client rolls it back or leaves, although nothing has failed | is deliberate |
-//! | the same after a write that found no row, as in optimistic locking | is deliberate, but may be repeated |
-//! | meets a duplicate key in its first write, as `get_or_create` does | is none |
-//! | is rolled back to a savepoint after the failure | is none |
-//! | meets a conflict, after which clients repeat it | is none |
+//! Applies the [rule for lost writes](accede_proto::lost_writes) to what the proxy sees of a local
+//! transaction, in every mode and on every database, and notes which tables a repeat must write.
 
 use std::collections::VecDeque;
 
+pub use accede_proto::lost_writes::Cause;
 use accede_proto::{
     Xid,
     checks::LOST_WRITES,
-    uncommitted::{Rollback, Uncommitted},
+    lost_writes::{LostWrites, Verdict},
+    uncommitted::Uncommitted,
 };
 
 use crate::{ErrorResponse, codes, target::Targets};
@@ -37,19 +27,6 @@ pub struct Loss {
     /// Present if the client knows of a certain loss, and can make up for it by writing these tables
     /// again.
     pub repeatable: Option<Targets>,
-}
-
-/// The kind of an error.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Cause {
-    /// A serialization failure or a deadlock.
-    Conflict,
-    /// A unique violation.
-    Duplicate,
-    /// The connection to the database has ended.
-    Disconnect,
-    /// Any other error.
-    Other,
 }
 
 /// An error that a client gets under an XID.
@@ -81,14 +58,22 @@ impl Failed {
             code: error.code().to_owned(),
         }
     }
+}
 
-    fn loss(&self, what: &str, is_certain: bool) -> Loss {
-        Loss {
-            xid: self.xid,
-            why: format!("{LOST_WRITES}{what} (error {})", self.code),
-            is_certain,
-            is_deliberate: false,
-            repeatable: None,
+fn explain(verdict: Verdict) -> &'static str {
+    match verdict {
+        Verdict::Discarded | Verdict::DiscardedAfterMiss => {
+            "a local transaction that had written was rolled back, or closed without its commit; \
+             commit it, or undo its writes with a savepoint"
+        }
+        Verdict::FailedAfterWrite => "a local transaction rolled back after a failure",
+        Verdict::WriteFailed => "a write failed",
+        Verdict::CommitAborted => {
+            "a local transaction sent COMMIT after a failure had rolled it back"
+        }
+        Verdict::CommitFailed => "the commit of a local transaction failed",
+        Verdict::Disconnected | Verdict::CommitUnknown => {
+            "a local transaction lost its connection to the database"
         }
     }
 }
@@ -103,12 +88,10 @@ pub(crate) fn changes_rows(tag: &[u8]) -> Option<bool> {
 /// What one local transaction has written, and how it has failed.
 #[derive(Debug, Default)]
 pub struct Writes {
-    /// How many statements have changed rows.
-    count: u64,
-    /// Their global transaction.
+    rule: LostWrites,
+    /// The global transaction of the changes.
     xid: Option<Xid>,
-    uncommitted: Uncommitted,
-    /// The tables that they have changed.
+    /// The tables that were changed.
     targets: Targets,
     /// Those of them that were changed since the last rollback to a savepoint.
     kept_targets: Targets,
@@ -117,16 +100,21 @@ pub struct Writes {
     has_unknown_target: bool,
     /// The failure that no rollback to a savepoint has taken back.
     failed: Option<Failed>,
-    is_committing: bool,
 }
 
 impl Writes {
     /// Notes a statement that has changed rows, with its [table](crate::target) if that is known.
     pub fn note_change(&mut self, xid: Xid, target: Option<u64>, is_insert: bool) {
-        (self.xid, self.count) = (Some(xid), self.count + 1);
-        match is_insert {
-            true => self.uncommitted.note_write(true),
-            false => self.uncommitted.note_update(),
+        self.xid = Some(xid);
+        self.rule.count_write();
+        if is_insert {
+            self.rule.uncommitted.note_write(true);
+        } else {
+            self.rule.uncommitted.note_batched_update();
+        }
+        // A function's write may show only after its statement has failed.
+        if let Some(failed) = &self.failed {
+            self.rule.note_failure(failed.cause, failed.is_write);
         }
         self.has_unknown_target |= target.is_none();
         self.targets.extend(target);
@@ -135,19 +123,20 @@ impl Writes {
 
     /// Notes a write that has found no row.
     pub fn note_miss(&mut self) {
-        self.uncommitted.note_write(false);
+        self.rule.uncommitted.note_write(false);
     }
 
     /// Notes that the changes are known to concern only temporary tables, or nothing at all.
     pub(crate) fn note_nothing_lasting(&mut self) {
-        self.uncommitted = Uncommitted::default();
+        self.rule.uncommitted = Uncommitted::default();
     }
 
     /// Notes SAVEPOINT, or with `is_release` its release.
     pub fn note_savepoint(&mut self, is_release: bool) {
-        match is_release {
-            true => self.uncommitted.note_release(),
-            false => self.uncommitted.note_savepoint(),
+        if is_release {
+            self.rule.uncommitted.note_release();
+        } else {
+            self.rule.uncommitted.note_savepoint();
         }
     }
 
@@ -172,109 +161,79 @@ impl Writes {
         };
         let target = self.expected_targets.pop_front();
         let is_insert = tag.starts_with(b"INSERT ");
-        match has_changed {
-            true => self.note_change(xid, target, is_insert),
+        if has_changed {
+            self.note_change(xid, target, is_insert);
+        } else if !is_insert {
             // INSERT … ON CONFLICT DO NOTHING is no sign of a retry.
-            false if is_insert => {}
-            false => self.note_miss(),
+            self.note_miss();
         }
     }
 
     /// Notes a rollback to a savepoint, with which the client handles a failure.
     pub fn note_recovery(&mut self) {
         self.failed = None;
+        self.rule.clear_failure();
         self.kept_targets.clear();
-        self.uncommitted.note_rollback_to_savepoint();
+        self.rule.uncommitted.note_rollback_to_savepoint();
     }
 
     /// Notes that the client has sent COMMIT, so that the next failure is that of the commit.
     pub fn note_commit(&mut self) {
-        self.is_committing = true;
+        self.rule.note_commit();
     }
 
     /// Notes an error. `is_final` says that no transaction stays open after it.
     pub fn fail(&mut self, failed: Failed, is_final: bool) -> Option<Loss> {
         self.expected_targets.clear();
-        let what = match failed.cause {
-            Cause::Disconnect => Some("a local transaction lost its connection to the database"),
-            Cause::Conflict => {
-                self.uncommitted.note_conflict();
-                None
-            }
-            // A deferred unique constraint fails `get_or_create` only at its commit.
-            Cause::Duplicate if self.is_committing && self.count <= 1 => {
-                self.count = 0;
-                None
-            }
-            _ => self
-                .is_committing
-                .then_some("the commit of a local transaction failed"),
-        };
-        if let Some(what) = what.filter(|_| self.has_written()) {
-            let lost = std::mem::take(self);
-            let may_have_committed = lost.is_committing && failed.cause == Cause::Disconnect;
-            let is_repeatable = !may_have_committed && !lost.has_unknown_target;
-            return Some(Loss {
-                repeatable: is_repeatable.then_some(lost.targets),
-                ..failed.loss(what, true)
-            });
+        let ends = self.rule.is_ended_by(failed.cause);
+        // A conflict replaces a duplicate whose row was undone.
+        if failed.cause == Cause::Conflict {
+            self.failed = None;
+            self.rule.clear_failure();
         }
-        let is_final = is_final || self.is_committing || failed.cause == Cause::Disconnect;
-        // Later errors only say that the transaction has failed, but a conflict replaces a
-        // duplicate whose row was undone.
-        if self.failed.is_none() || failed.cause == Cause::Conflict {
+        // Later errors only say that the transaction has failed, unless they end it.
+        if self.failed.is_none() {
+            self.rule.note_failure(failed.cause, failed.is_write);
+            self.failed = Some(failed);
+        } else if ends && self.rule.note_failure(failed.cause, false) {
             self.failed = Some(failed);
         }
-        is_final.then(|| self.end()).flatten()
+        (is_final || ends).then(|| self.end()).flatten()
     }
 
     /// Judges the failure, because the transaction goes on after it, as it can on MySQL.
     pub fn go_on(&mut self) -> Option<Loss> {
-        let failed = self.failed.take()?;
-        let is_expected = match failed.cause {
-            Cause::Conflict => true,
-            Cause::Duplicate => self.count == 0,
-            Cause::Disconnect | Cause::Other => false,
-        };
-        (failed.is_write && !is_expected).then(|| failed.loss("a write failed", false))
+        let verdict = self.rule.take_failed_write();
+        self.rule.clear_failure();
+        let failed = self.failed.take();
+        self.loss(verdict?, failed)
     }
 
     /// Ends the transaction without a commit, in a way that the client has asked for or knows of.
     pub fn end(&mut self) -> Option<Loss> {
         let mut ended = std::mem::take(self);
-        match &ended.failed {
-            Some(failed) if ended.count > 0 && failed.cause != Cause::Conflict => {
-                Some(failed.loss("a local transaction rolled back after a failure", false))
-            }
-            _ => ended.go_on().or_else(|| ended.discard()),
-        }
-    }
-
-    fn discard(self) -> Option<Loss> {
-        let rollback = self.uncommitted.rollback();
-        let xid = self
-            .xid
-            .filter(|_| self.has_written() && rollback != Rollback::Harmless)?;
-        let may_repeat = rollback == Rollback::MayBeRetried && !self.has_unknown_target;
-        Some(Loss {
-            xid,
-            why: format!(
-                "{LOST_WRITES}a local transaction that had written was rolled back, or closed \
-                 without its commit; commit it, or undo its writes with a savepoint"
-            ),
-            is_certain: true,
-            is_deliberate: true,
-            repeatable: may_repeat.then_some(self.targets),
-        })
+        let verdict = ended.rule.verdict()?;
+        let failed = ended.failed.take().filter(|_| !verdict.is_deliberate());
+        ended.loss(verdict, failed)
     }
 
     /// Ends a transaction that the client wants to commit, although a failure has rolled it back.
     pub fn commit_aborted(&mut self) -> Option<Loss> {
-        let is_lost = |failed: &&Failed| failed.cause != Cause::Conflict && self.has_written();
-        let what = "a local transaction sent COMMIT after a failure had rolled it back";
-        let certain = self.failed.as_ref().filter(is_lost);
-        let certain = certain.map(|failed| failed.loss(what, true));
-        certain.or(self.end())
+        self.rule.note_aborted_commit();
+        self.end()
+    }
+
+    fn loss(&self, verdict: Verdict, failed: Option<Failed>) -> Option<Loss> {
+        let xid = failed.as_ref().map(|failed| failed.xid).or(self.xid)?;
+        let code = failed.map_or_else(String::new, |failed| format!(" (error {})", failed.code));
+        let is_repeatable = verdict.is_repeatable() && !self.has_unknown_target;
+        Some(Loss {
+            xid,
+            why: format!("{LOST_WRITES}{}{code}", explain(verdict)),
+            is_certain: verdict.is_certain(),
+            is_deliberate: verdict.is_deliberate(),
+            repeatable: is_repeatable.then(|| self.targets.clone()),
+        })
     }
 
     /// The error for that COMMIT. PostgreSQL would answer it with the tag ROLLBACK, which many
@@ -300,7 +259,7 @@ impl Writes {
     /// Whether any statement has changed rows.
     #[must_use]
     pub fn has_written(&self) -> bool {
-        self.count > 0
+        self.rule.has_written()
     }
 }
 

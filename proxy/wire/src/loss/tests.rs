@@ -87,9 +87,11 @@ fn errors_in_an_aborted_transaction_do_not_change_its_verdict() {
 }
 
 #[test]
-fn write_that_shows_only_after_a_failure_is_lost_with_it() {
-    let mut writes = Writes::default();
-    assert_eq!(apply(&mut writes, "read-fails"), None);
-    writes.note_tag(Xid::from_u64(1).expect("an id"), b"ROLLBACK\0", true);
-    assert_eq!(verdict(writes.end()), "suspected");
+fn write_that_shows_only_after_a_failure_is_judged_with_it() {
+    for (failure, expected) in [("read-fails", "suspected"), ("read-conflict", "none")] {
+        let mut writes = Writes::default();
+        assert_eq!(apply(&mut writes, failure), None);
+        writes.note_tag(Xid::from_u64(1).expect("an id"), b"ROLLBACK\0", true);
+        assert_eq!(verdict(writes.end()), expected, "{failure}");
+    }
 }

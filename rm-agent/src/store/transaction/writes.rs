@@ -1,15 +1,8 @@
 //! Tells the task's context what has become of the application's writes, so that a global
 //! transaction does not commit without some of them, and `retry` knows what it may repeat.
 //!
-//! | In a branch | The report |
-//! |---|---|
-//! | A write fails or is canceled, and no rollback to a savepoint follows | a slip |
-//! | Any statement fails after a write, and the branch does not commit | a slip |
-//! | The commit fails after a write | a slip |
-//! | The first write meets a duplicate key, as in "get or create" | nothing |
-//! | A conflict | a slip unless it is retried |
-//! | The branch is rolled back with changes, and nothing has failed | a slip, only at the safety level |
-//! | The same after a write that found no row, as in optimistic locking | at the level, a slip unless it is retried |
+//! The [rule for lost writes](accede_proto::lost_writes) gives the verdict. A failure is a slip, and
+//! so is a canceled write. A deliberate rollback is one only at the safety level.
 
 use std::sync::Arc;
 
@@ -23,7 +16,8 @@ use accede_link::{
 };
 use accede_proto::{
     Xid,
-    uncommitted::{Rollback, Uncommitted},
+    lost_writes::{Cause, LostWrites, Verdict},
+    uncommitted::Uncommitted,
 };
 use futures_util::{StreamExt as _, stream};
 use parking_lot::Mutex;
@@ -60,49 +54,46 @@ struct State {
     work: Option<Work>,
     /// The application has run a statement in it. The pool's own local transactions have none.
     has_statement: bool,
-    has_written: bool,
-    uncommitted: Uncommitted,
+    /// Counts every write that succeeds, because a CALL or a WITH can write and report no rows.
+    rule: LostWrites,
+    /// Describes the failure on which the verdict rests.
+    failure: String,
     /// The savepoints that were dropped, and that only the next statement would roll back.
     dropped_savepoints: u32,
     /// Its owner commits it unless the request fails, so a rollback hides nothing.
     may_discard: bool,
-    failed_write: Option<String>,
-    failed_read: Option<String>,
 }
 
 impl Drop for State {
     fn drop(&mut self) {
-        self.failed_write = self.failed_write.take().or(self.failed_read.take());
-        match self.failed_write {
-            Some(_) => self.report_failed_write(),
-            None => self.report_rollback(),
+        for _ in 0..self.dropped_savepoints {
+            self.rule.uncommitted.note_rollback_to_savepoint();
         }
+        self.report(self.rule.verdict());
     }
 }
 
 impl State {
-    fn report_rollback(&mut self) {
-        let is_checked = safety::is_on() && !self.is_single && !self.may_discard;
-        let Some(context) = self.context.filter(|_| is_checked) else {
+    fn report(&self, verdict: Option<Verdict>) {
+        let (Some(context), Some(verdict)) = (self.context, verdict) else {
             return;
         };
-        for _ in 0..self.dropped_savepoints {
-            self.uncommitted.note_rollback_to_savepoint();
-        }
-        match self.uncommitted.rollback() {
-            Rollback::Harmless => {}
-            Rollback::MayBeRetried => context.note_discard(),
-            Rollback::Discards => {
+        let is_checked = safety::is_on() && !self.is_single && !self.may_discard;
+        match verdict {
+            _ if verdict.is_deliberate() && !is_checked => {}
+            Verdict::DiscardedAfterMiss => context.note_discard(),
+            Verdict::Discarded => {
                 let what = "a local transaction that had written was rolled back or dropped";
                 context.note_slip(Slip::DiscardedWrite, what.to_owned());
             }
+            _ => context.note_slip(Slip::FailedWrite, self.failure.clone()),
         }
     }
 
+    /// Reports a failed write now, so that no later rollback to a savepoint excuses it.
     fn report_failed_write(&mut self) {
-        if let (Some(context), Some(failure)) = (self.context, self.failed_write.take()) {
-            context.note_slip(Slip::FailedWrite, failure);
-        }
+        let verdict = self.rule.take_failed_write();
+        self.report(verdict);
     }
 
     fn begin_work(&mut self) -> Result<(), Error> {
@@ -113,25 +104,39 @@ impl State {
         Ok(())
     }
 
-    /// `had_written` says whether an earlier statement has written.
-    fn note_failure(&mut self, error: &sqlx::Error, is_write: bool, had_written: bool) {
-        let is_duplicate = error
-            .as_database_error()
-            .is_some_and(|error| error.is_unique_violation());
+    fn note_error(&mut self, error: &sqlx::Error, is_write: bool) {
         if self.note_conflict(error) {
+            self.rule.note_failure(Cause::Conflict, is_write);
             // What follows in this local transaction fails only because of the conflict.
-            (self.has_written, self.work) = (false, None);
-            self.uncommitted.note_conflict();
-        } else if matches!(Error::from_sqlx(error), Some(Error::Broken { .. })) && !had_written {
-            // The failure that broke it has had its own report.
-        } else if is_write && (had_written || !is_duplicate) {
-            self.failed_write
-                .get_or_insert_with(|| format!("a write failed ({})", text(error)));
-        } else if had_written {
-            let failure = || format!("a local transaction failed after a write ({})", text(error));
-            self.failed_read.get_or_insert_with(failure);
-        } else if is_write {
+            self.rule.reset_count();
             self.work = None;
+            return;
+        }
+        let has_written = self.rule.has_written();
+        if !has_written && matches!(Error::from_sqlx(error), Some(Error::Broken { .. })) {
+            // The failure that broke it has had its own report.
+            return;
+        }
+        let cause = match error.as_database_error() {
+            Some(error) if error.is_unique_violation() => Cause::Duplicate,
+            _ => Cause::Other,
+        };
+        if self.rule.note_failure(cause, is_write) {
+            self.failure = if is_write {
+                format!("a write failed ({})", text(error))
+            } else {
+                format!("a local transaction failed after a write ({})", text(error))
+            };
+        }
+        if is_write && !has_written && cause == Cause::Duplicate {
+            self.work = None;
+        }
+    }
+
+    /// Notes a write or a commit whose failure nothing excuses but a rollback to a savepoint.
+    fn note_failed_write(&mut self, failure: String) {
+        if self.rule.note_failure(Cause::Other, true) {
+            self.failure = failure;
         }
     }
 
@@ -186,12 +191,10 @@ impl Writes {
             is_single,
             work: None,
             has_statement: false,
-            has_written: false,
-            uncommitted: Uncommitted::default(),
+            rule: LostWrites::default(),
+            failure: String::new(),
             dropped_savepoints: 0,
             may_discard: false,
-            failed_write: None,
-            failed_read: None,
         }))))
     }
 
@@ -257,30 +260,29 @@ impl Writes {
             writes: self,
             may_write,
             has_answer: false,
-            had_written: false,
+            has_written: false,
         })
     }
 
     /// Notes the failure of a statement whose plan writes or locks, such as the call of a function.
     pub(in crate::store) fn note_failed_plan(&self, sql: &str, error: &sqlx::Error) {
         if !words(sql).any(|word| is_one_of(word, &["FOR", "LOCK"])) {
-            self.update(|state| state.note_failure(error, true, state.has_written));
+            self.update(|state| state.note_error(error, true));
         }
     }
 
     pub(in crate::store) fn note_savepoint(&self, command: &SavepointCommand) {
         self.update(|state| match command {
             SavepointCommand::Set(_) => {
-                // A rollback to this savepoint will not excuse a write that has already failed.
                 state.report_failed_write();
-                state.uncommitted.note_savepoint();
+                state.rule.uncommitted.note_savepoint();
             }
-            SavepointCommand::Release(_) => state.uncommitted.note_release(),
+            SavepointCommand::Release(_) => state.rule.uncommitted.note_release(),
             SavepointCommand::RollBackTo(_) => {
-                (state.failed_write, state.failed_read) = (None, None);
+                state.rule.clear_failure();
                 // One rollback ends all that were dropped.
                 for _ in 0..std::mem::take(&mut state.dropped_savepoints).max(1) {
-                    state.uncommitted.note_rollback_to_savepoint();
+                    state.rule.uncommitted.note_rollback_to_savepoint();
                 }
             }
         });
@@ -296,7 +298,7 @@ impl Writes {
 
     /// Notes a write that has succeeded.
     pub(in crate::store) fn note_write(&self, has_changed_rows: bool) {
-        self.update(|state| state.uncommitted.note_write(has_changed_rows));
+        self.update(|state| state.rule.uncommitted.note_write(has_changed_rows));
     }
 
     /// Notes that the branch has committed something that the coordinator must decide.
@@ -312,14 +314,14 @@ impl Writes {
     pub(in crate::store) fn commit(&self) -> Running {
         let may_write = self.update(|state| {
             // A commit that fails has a report of its own.
-            state.uncommitted = Uncommitted::default();
-            state.work.is_some() || state.has_written
+            state.rule.uncommitted = Uncommitted::default();
+            state.work.is_some() || state.rule.has_written()
         });
         Running {
             writes: self.clone(),
             may_write,
             has_answer: false,
-            had_written: true,
+            has_written: false,
         }
     }
 }
@@ -329,8 +331,9 @@ pub(in crate::store) struct Running {
     writes: Writes,
     may_write: bool,
     has_answer: bool,
-    /// Whether the local transaction had written before, once `has_answer` is set.
-    had_written: bool,
+    /// The write has succeeded. It is counted only when this is dropped, because an error can still
+    /// follow its first rows.
+    has_written: bool,
 }
 
 impl Running {
@@ -366,18 +369,17 @@ impl Running {
         }
         let Some(state) = &self.writes.0 else { return };
         let mut state = state.lock();
-        if is_first {
-            (self.had_written, state.has_statement) = (state.has_written, true);
-        }
+        state.has_statement = true;
         let Some(error) = error else {
-            state.has_written |= self.may_write;
+            self.has_written = self.may_write;
             attempt::note(|attempt| attempt.has_written |= self.may_write);
             if self.may_write && state.is_single && state.context.is_none() {
                 attempt::note(|attempt| attempt.has_effect = true);
             }
             return;
         };
-        state.note_failure(error, self.may_write, self.had_written);
+        self.has_written &= !is_retryable(error);
+        state.note_error(error, self.may_write);
     }
 
     pub(in crate::store) fn end_commit(mut self, error: Option<&sqlx::Error>) {
@@ -387,11 +389,11 @@ impl Running {
         self.writes.update(|state| match error {
             Some(error) if state.note_conflict(error) || !may_write => {}
             Some(error) => {
-                let failure = || format!("a local commit failed ({})", text(error));
-                state.failed_write.get_or_insert_with(failure);
+                state.note_failed_write(format!("a local commit failed ({})", text(error)));
             }
             None => {
-                state.failed_read = None;
+                state.report_failed_write();
+                state.rule.clear_failure();
                 match state.context {
                     Some(context) if may_write || state.has_statement => {
                         context.note_conflict(None)
@@ -406,11 +408,12 @@ impl Running {
 
 impl Drop for Running {
     fn drop(&mut self) {
-        if self.may_write && !self.has_answer {
-            let canceled = || "a write was canceled".to_owned();
-            self.writes.update(|state| {
-                state.failed_write.get_or_insert_with(canceled);
-            });
+        if self.has_written {
+            self.writes.update(|state| state.rule.count_write());
+        } else if self.may_write && !self.has_answer {
+            let canceled = "a write was canceled".to_owned();
+            self.writes
+                .update(|state| state.note_failed_write(canceled));
         }
     }
 }
