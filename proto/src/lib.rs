@@ -21,6 +21,8 @@ pub mod secret;
 #[doc(hidden)]
 pub mod server_version;
 #[doc(hidden)]
+pub mod sql_comments;
+#[doc(hidden)]
 pub mod text_file;
 mod trace;
 #[doc(hidden)]

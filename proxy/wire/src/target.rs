@@ -5,6 +5,9 @@ use std::{
     hash::{DefaultHasher, Hasher as _},
 };
 
+pub(crate) use accede_proto::sql_comments::without_comments;
+use accede_proto::sql_comments::without_leading_comments;
+
 use crate::limits::TARGET_BYTES;
 
 const VERBS: [&str; 5] = ["insert", "update", "delete", "merge", "replace"];
@@ -17,7 +20,7 @@ pub type Targets = BTreeSet<u64>;
 /// does, this hashes the text before its first value.
 #[must_use]
 pub fn of(sql: &[u8]) -> u64 {
-    let sql = without_comments(sql);
+    let sql = without_leading_comments(sql);
     let head = &sql[..sql.len().min(TARGET_BYTES)];
     let before_values = || head.split(|byte| b"('=<>".contains(byte)).next();
     let mut hasher = DefaultHasher::new();
@@ -29,22 +32,6 @@ pub fn of(sql: &[u8]) -> u64 {
         }
     }
     hasher.finish()
-}
-
-/// Removes the spaces and comments at the start of a text.
-pub(crate) fn without_comments(mut sql: &[u8]) -> &[u8] {
-    loop {
-        sql = sql.trim_ascii_start();
-        let end: &[u8] = match sql {
-            [b'/', b'*', ..] => b"*/",
-            [b'-', b'-', ..] => b"\n",
-            _ => return sql,
-        };
-        let Some(at) = sql.windows(end.len()).position(|part| part == end) else {
-            return sql;
-        };
-        sql = &sql[at + end.len()..];
-    }
 }
 
 /// Whether the first write is a DELETE, and the name of its table without the schema.
@@ -76,6 +63,7 @@ mod tests {
         for same in [
             "insert into \"sale\"(id) values (1)",
             "/* update item */ -- delete\n UPDATE ONLY shop.sale SET coupon = NULL",
+            "# restock (nightly)\nUPDATE sale SET coupon = NULL",
             "REPLACE `shop`.`Sale` SET id = 1",
             "WITH new AS (SELECT 1) MERGE INTO sale USING new ON true WHEN MATCHED THEN DELETE",
         ] {

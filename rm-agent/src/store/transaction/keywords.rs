@@ -1,5 +1,7 @@
 //! Judges a statement by its words alone, in any dialect and without parsing it.
 
+use accede_proto::sql_comments;
+
 /// Judges by keywords whether a statement is meant to write. A function's writes do not count.
 pub(in crate::store) fn may_write(sql: &str) -> bool {
     const WRITES: [&str; 9] = [
@@ -39,16 +41,9 @@ pub(in crate::store) fn is_one_of(word: &str, keywords: &[&str]) -> bool {
         .any(|keyword| keyword.eq_ignore_ascii_case(word))
 }
 
-pub(in crate::store) fn without_leading_comments(mut sql: &str) -> &str {
-    loop {
-        sql = sql.trim_start();
-        let end = match sql.as_bytes() {
-            [b'-', b'-', ..] | [b'#', ..] => "\n",
-            [b'/', b'*', ..] => "*/",
-            _ => return sql,
-        };
-        sql = sql.split_once(end).map_or("", |(_, rest)| rest);
-    }
+pub(in crate::store) fn without_leading_comments(sql: &str) -> &str {
+    let statement = sql_comments::without_leading_comments(sql.as_bytes());
+    &sql[sql.len() - statement.len()..]
 }
 
 #[cfg(test)]
