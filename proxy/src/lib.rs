@@ -7,7 +7,6 @@
 //! This crate does the network I/O. The protocol is in `accede-proxy-wire`, and undo records, row
 //! locks and the commit rule are in `accede-rm-agent`.
 
-mod advice;
 mod cancel;
 mod classify;
 mod clients;
@@ -43,7 +42,6 @@ use std::{
 pub use accede_proxy_wire::held::Isolation;
 pub use accede_rm_agent::proxied::Mode;
 use accede_rm_agent::{AtPool, RmAgent, proxied::Proxied};
-pub use advice::with_mysql_proxy_advice;
 pub use classify::classify;
 pub use config::{Address, Config, HeldConfig, MySqlConfig};
 pub use error::Error;
@@ -51,7 +49,6 @@ pub use held::split;
 pub use limits::DRAIN;
 pub use loss::default_to_all_checks;
 use parking_lot::RwLock;
-pub use sqlstate::with_proxy_advice;
 use tokio::time::timeout;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 

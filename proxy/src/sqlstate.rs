@@ -13,26 +13,6 @@ use accede_rm_agent::{
 
 use crate::{loss, monitoring::Commit};
 
-/// Pairs of advice in the agent's error messages, which names the Rust API, and the equivalent
-/// advice for users of the proxy.
-pub(crate) const ADVICE_REPLACEMENTS: [(&str, &str); 5] = [
-    (
-        "call `AtPool::builder(url).undo_url(\"postgres://…\")`",
-        "pass `--undo-url postgres://…`",
-    ),
-    ("undo_url", "--undo-url"),
-    (
-        "call `AtPool::builder(url).behind_pooler()`",
-        "pass `--behind-pooler`",
-    ),
-    (
-        "in Rust, send messages with `publish`, so that they wait for the global decision; otherwise, \
-         send them after the global transaction",
-        "run `accede schema create URL`, so that it holds messages until the global decision",
-    ),
-    (", or raise max_connections", ""),
-];
-
 /// An error on a client's connection, as the agent sees it.
 #[derive(Debug, thiserror::Error)]
 #[error(transparent)]
@@ -149,35 +129,22 @@ pub(crate) fn for_client(error: &Error) -> ErrorResponse {
     ErrorResponse::new(code, &with_proxy_advice(error.to_string()))
 }
 
-/// The coordinator's words for a transaction that has rolled back.
+/// The coordinator's words for a transaction that has rolled back. The refusal's code is the same
+/// after a commit.
 const ROLLED_BACK: &str = "is already decided: it rolls back";
 const AFTER_FAILED_WRITE: &str = ". If an earlier write has failed, ACCEDE_CHECKS=all has caused the \
     rollback; catch that error around a savepoint, or set ACCEDE_CHECKS=warn";
 const AFTER_LOST_WRITE: &str = ". If an earlier write has failed or was rolled back, ACCEDE_SAFETY=1 \
     has caused that; put such a write in a savepoint";
 
-/// Rewrites an agent's error message to name the proxy's flags instead of the Rust API.
-#[must_use]
-pub fn with_proxy_advice(message: String) -> String {
-    let mut message = with_trigger_flag(&message).unwrap_or(message);
+/// Adds to an agent's error message why the proxy may have rolled the global transaction back.
+pub(crate) fn with_proxy_advice(mut message: String) -> String {
     if loss::has_all_checks() && message.contains(ROLLED_BACK) {
-        message += match accede_proto::checks::has_level() {
-            true => AFTER_LOST_WRITE,
-            false => AFTER_FAILED_WRITE,
+        message += if accede_proto::checks::has_level() {
+            AFTER_LOST_WRITE
+        } else {
+            AFTER_FAILED_WRITE
         };
     }
-    let replace = |message: String, (api, flag): &(&str, &str)| message.replace(api, flag);
-    ADVICE_REPLACEMENTS.iter().fold(message, replace)
-}
-
-pub(crate) fn with_trigger_flag(message: &str) -> Option<String> {
-    let (before, rest) = message.split_once("`AtPool::builder(url).allow_trigger_function(")?;
-    let (table, rest) = rest
-        .split_once("`.allow_trigger(\"")?
-        .1
-        .split_once("\", \"")?;
-    let (trigger, after) = rest.split_once("\")`")?;
-    Some(format!(
-        "{before}`--allow-trigger {table}:{trigger}`{after}"
-    ))
+    message
 }

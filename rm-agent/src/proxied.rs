@@ -3,6 +3,7 @@
 
 pub mod mysql;
 
+pub use crate::at::advice::advise_proxy_users;
 use crate::at::postgres::functions;
 pub use crate::at::postgres::{
     calls::Functions,

@@ -73,6 +73,7 @@ pub(crate) async fn run(given: &Dev, output: Output) -> Result<(), Failure> {
     let urls = urls.collect::<Result<Vec<_>, _>>()?;
     check_flags(given, &urls)?;
     accede_proxy::default_to_all_checks();
+    accede_rm_agent::proxied::advise_proxy_users();
     crate::proxy::describe_process("accede dev", given.mode, given.reads);
     let mut settings = settings(given)?;
     let address = fixed_address(&settings);

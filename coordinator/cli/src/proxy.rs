@@ -1,7 +1,7 @@
 //! Implements `accede proxy`.
 
 use accede_link::{process, safety};
-use accede_proxy::{Config, Error, HeldConfig, Isolation, MySqlConfig, Proxy, with_proxy_advice};
+use accede_proxy::{Config, Error, HeldConfig, Isolation, MySqlConfig, Proxy};
 use accede_rm_agent::mariadb;
 
 use crate::{
@@ -21,6 +21,7 @@ pub(crate) async fn run(
     coordinator: &str,
     output: Output,
 ) -> Result<(), Failure> {
+    accede_rm_agent::proxied::advise_proxy_users();
     check_scheme(&given.url)?;
     let (mysql, held) = (mysql_config(given)?, held_config(given)?);
     let (agent, name) = agent_builder(&given.agent, &given.url, "proxy", coordinator, output)?;
@@ -200,7 +201,7 @@ fn held_config(given: &args::Proxy) -> Result<Option<HeldConfig>, Failure> {
 }
 
 fn failure(error: &Error) -> Failure {
-    let text = with_proxy_advice(error.to_string());
+    let text = error.to_string();
     match error {
         Error::Setting(_) | Error::OffLoopback(_) => Failure::usage(text),
         _ => Failure::failed(text),

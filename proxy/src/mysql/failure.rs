@@ -8,7 +8,7 @@ use accede_rm_agent::{
     sqlx::{self, mysql::MySqlDatabaseError},
 };
 
-use crate::with_mysql_proxy_advice;
+use crate::sqlstate::with_proxy_advice;
 
 /// MariaDB's error for a row that has changed since it was read, under `innodb_snapshot_isolation`.
 const SNAPSHOT_CONFLICT: u16 = 1020;
@@ -64,7 +64,7 @@ impl From<AgentError> for Failure {
 
 impl From<&AgentError> for Failure {
     fn from(error: &AgentError) -> Self {
-        let message = with_mysql_proxy_advice(error.to_string());
+        let message = with_proxy_advice(error.to_string());
         Self::Statement(match error {
             AgentError::CommitUnknown { .. } => return fatal(message),
             AgentError::LocalLockTimedOut { source } | AgentError::Database { source, .. } => {

@@ -4,6 +4,7 @@
 #![allow(missing_docs, reason = "the items are public only for the agent")]
 
 pub mod access;
+pub mod advice;
 pub mod cascade;
 mod check;
 pub mod codec;

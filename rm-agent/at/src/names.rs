@@ -4,9 +4,6 @@ use sqlparser::ast::Ident;
 
 /// Names with this prefix are reserved for this library.
 pub const RESERVED_PREFIX: &str = "accede_";
-/// The advice for a statement that writes to `accede_outbox` directly.
-pub const HOW_TO_PUBLISH: &str = "in Rust, send messages with `publish`, so that they wait for the global decision; otherwise, \
-     send them after the global transaction";
 
 /// Returns an identifier as PostgreSQL's catalog stores it: in lowercase unless it is quoted.
 pub fn identifier(ident: &Ident) -> String {

@@ -1,13 +1,22 @@
 //! A statement's text and tokens, with the lookups that all parsed dialects share.
 
-use sqlparser::{ast::Statement, dialect::Dialect, parser::Parser};
+use std::any::TypeId;
+
+use sqlparser::{
+    ast::Statement,
+    dialect::{Dialect, MySqlDialect},
+    parser::Parser,
+};
 
 use super::{
     statement::Unsupported,
     token::{LexError, Token, TokenKind, is_keyword_at, tokens_of},
 };
-use crate::limits;
-use crate::names::{HOW_TO_PUBLISH, RESERVED_PREFIX};
+use crate::{
+    advice::{how_to_publish, is_for_proxy},
+    limits,
+    names::RESERVED_PREFIX,
+};
 
 /// Splits a text into its statements with `tokenize`, if it has more than one.
 pub(crate) fn split_by(
@@ -75,7 +84,7 @@ impl<'a, D: Dialect> Reader<'a, D> {
         let mut statements = Parser::parse_sql(&self.dialect, text).map_err(|error| {
             Unsupported::new(
                 format!("the agent cannot parse it ({error})"),
-                "use simpler syntax, or use XA mode",
+                self.or_xa("use simpler syntax"),
             )
         })?;
         match (statements.pop(), statements.is_empty()) {
@@ -99,7 +108,7 @@ impl<'a, D: Dialect> Reader<'a, D> {
             Some(token) => {
                 let name = &self.sql[token.span.clone()];
                 let advice = if name.to_ascii_lowercase().contains("accede_outbox") {
-                    HOW_TO_PUBLISH.to_owned()
+                    how_to_publish(self.is_mysql()).to_owned()
                 } else {
                     format!(
                         "names that start with {RESERVED_PREFIX} are reserved, so choose another one"
@@ -114,7 +123,20 @@ impl<'a, D: Dialect> Reader<'a, D> {
     pub(crate) fn parser_mismatch(&self) -> Unsupported {
         Unsupported::new(
             "the agent cannot identify its clauses",
-            "put subexpressions in parentheses, or use XA mode",
+            self.or_xa("put subexpressions in parentheses"),
         )
+    }
+
+    fn is_mysql(&self) -> bool {
+        self.dialect.dialect() == TypeId::of::<MySqlDialect>()
+    }
+
+    /// Adds XA mode as an alternative to the advice, if the user has that mode.
+    fn or_xa(&self, advice: &str) -> String {
+        if is_for_proxy() && self.is_mysql() {
+            advice.to_owned()
+        } else {
+            format!("{advice}, or use XA mode")
+        }
     }
 }

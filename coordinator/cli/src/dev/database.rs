@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use accede_proxy::{server::Event, with_proxy_advice};
+use accede_proxy::server::Event;
 use accede_rm_agent::{AgentLimits, RmAgent};
 use tokio::sync::Mutex;
 use uuid::Uuid;
@@ -267,7 +267,7 @@ impl Database {
             .sweep_fences()
             .limits(limits);
         let agent = self.server.attach(&self.name, agent, &resource).await;
-        let agent = agent.map_err(|error| with_proxy_advice(sentence(&error)))?;
+        let agent = agent.map_err(|error| sentence(&error))?;
         tracing::info!(database = self.name, resource, "prepared a database");
         Ok(Some(Attached {
             session,

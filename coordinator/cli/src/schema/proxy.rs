@@ -1,6 +1,6 @@
 //! Implements `accede schema check --proxy`.
 
-use accede_proxy::{HeldConfig, Mode, with_mysql_proxy_advice, with_proxy_advice};
+use accede_proxy::{HeldConfig, Mode};
 use accede_rm_agent::{
     AtPool, AtPoolBuilder, mariadb,
     schema::{self, Finding, HeldProxy, OtherRole, ProxySupport, Severity},
@@ -69,6 +69,7 @@ pub(super) async fn check(
     given: &ProxyCheckOptions,
     output: Output,
 ) -> Result<(), Failure> {
+    accede_rm_agent::proxied::advise_proxy_users();
     crate::proxy::check_scheme(url)?;
     let details = match given.mode.unwrap_or(ProxyMode::At) {
         _ if crate::proxy::is_mysql(url) => mysql(url, given).await?,
@@ -123,7 +124,7 @@ async fn tables(url: &str, given: &ProxyCheckOptions, mode: Mode) -> Result<Deta
     refuse_held_flags(given)?;
     let support = schema::check_proxy(pool(url, given), mode).await;
     let support = support.map_err(|error| failure(&error))?;
-    Ok(Details::Tables(with_flags(support, with_proxy_advice)))
+    Ok(Details::Tables(support))
 }
 
 async fn mysql(url: &str, given: &ProxyCheckOptions) -> Result<Details, Failure> {
@@ -139,10 +140,7 @@ async fn mysql(url: &str, given: &ProxyCheckOptions) -> Result<Details, Failure>
     schema::check(url).await.map_err(|error| failure(&error))?;
     let support = schema::check_mariadb_proxy(given.mysql.apply(pool)).await;
     let support = support.map_err(|error| failure(&error))?;
-    Ok(Details::Tables(with_flags(
-        support,
-        with_mysql_proxy_advice,
-    )))
+    Ok(Details::Tables(support))
 }
 
 async fn held(url: &str, given: &ProxyCheckOptions) -> Result<Details, Failure> {
@@ -164,7 +162,7 @@ async fn held(url: &str, given: &ProxyCheckOptions) -> Result<Details, Failure> 
 }
 
 fn failure(error: &accede_rm_agent::Error) -> Failure {
-    Failure::failed(with_proxy_advice(sentence(error)))
+    Failure::failed(sentence(error))
 }
 
 fn pool(url: &str, given: &ProxyCheckOptions) -> AtPoolBuilder {
@@ -182,17 +180,4 @@ fn pool(url: &str, given: &ProxyCheckOptions) -> AtPoolBuilder {
         true => pool.behind_pooler(),
         false => pool,
     }
-}
-
-/// Rewrites the advice for each problem so that it names the proxy's flags instead of Rust methods.
-fn with_flags(mut support: ProxySupport, rewrite: fn(String) -> String) -> ProxySupport {
-    support.problem = support.problem.map(rewrite);
-    for table in &mut support.tables {
-        let refusals = [&mut table.insert, &mut table.update, &mut table.delete];
-        for refusal in refusals.into_iter().flatten() {
-            refusal.reason = rewrite(std::mem::take(&mut refusal.reason));
-            refusal.advice = rewrite(std::mem::take(&mut refusal.advice));
-        }
-    }
-    support
 }

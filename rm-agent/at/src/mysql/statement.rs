@@ -4,6 +4,7 @@ use std::ops::Range;
 
 use super::{insert::InsertParts, merged::MergedRows, search::Search, uses::Uses};
 use crate::{
+    advice::choose,
     escrow::Deltas,
     named::Expected,
     statement::{LockedTable, TableName, Unsupported, Wait, WriteKind},
@@ -140,6 +141,9 @@ pub(super) fn refused_by_name(word: &str) -> Unsupported {
 pub(super) fn xa(part: impl Into<String>) -> Unsupported {
     Unsupported::new(
         part,
-        "use XA mode, or run it outside the global transaction",
+        choose(
+            "use XA mode, or run it outside the global transaction",
+            "run it outside the global transaction",
+        ),
     )
 }

@@ -14,6 +14,7 @@ use super::{
     },
 };
 use crate::{
+    advice::choose,
     statement::{TableName, Unsupported},
     token::{TokenKind, continues_name},
 };
@@ -201,7 +202,10 @@ impl Reader<'_> {
         if name == "row_count" && schema.is_none() {
             return Err(Unsupported::new(
                 "ROW_COUNT() would count the rows of the agent's own statements",
-                "call rows_affected() on the statement's result instead",
+                choose(
+                    "call rows_affected() on the statement's result instead",
+                    "use the row count that the driver reports instead",
+                ),
             ));
         }
         // With a space before its parenthesis, a name such as COUNT can refer to a stored function.

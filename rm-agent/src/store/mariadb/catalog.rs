@@ -24,10 +24,12 @@ use self::{
 use super::{server::Server, triggers::Trigger};
 use crate::{
     at::{
+        advice::choose,
         mysql::{
             quote,
             types::{Class, weight},
         },
+        or_mysql_xa,
         statement::TableName,
         table::{OutgoingKey, Table, UniqueIndex, is_same_column, referenced_index},
     },
@@ -90,7 +92,7 @@ fn position(table: &Table, name: &str) -> Option<usize> {
 /// images lack.
 fn unknown_column(owner: &str, column: &str) -> Obstacle {
     let part = format!("its {owner} has the column {column}, which is missing or virtual");
-    (part, "use a stored column, or use XA mode")
+    (part, or_mysql_xa!("use a stored column"))
 }
 
 /// A table or view that exists.
@@ -160,7 +162,7 @@ pub(super) async fn read_table(
     match references.to(&table_name, &table.columns) {
         Ok(keys) => table.incoming = keys,
         Err(part) => {
-            obstacle.get_or_insert((part, "correct the foreign key, or use XA mode"));
+            obstacle.get_or_insert((part, or_mysql_xa!("correct the foreign key")));
         }
     }
     lock_references(connection, &mut table, &columns, obstacle).await?;
@@ -169,7 +171,7 @@ pub(super) async fn read_table(
     info.triggers = read_triggers(connection, &schema, &table_name).await?;
     if table.key.is_empty() {
         let part = "it has no primary key or unique index over whole NOT NULL columns";
-        let advice = "add a primary key, or use XA mode";
+        let advice = or_mysql_xa!("add a primary key");
         info.obstacle.get_or_insert((part.to_owned(), advice));
     }
     info.computed_defaults = (0..table.columns.len())
@@ -216,12 +218,15 @@ fn table_obstacle(
     let (kind, engine) = (required(found, 2)?, required(found, 3)?);
     Ok(
         if name.schema.is_some() && text(found, 0)? != text(found, 5)? {
-            let advice = "write to it through a separate pool for that database, or use XA mode";
+            let advice = choose(
+                "write to it through a separate pool for that database, or use XA mode",
+                "write to it through a separate proxy for that database",
+            );
             Some(("it is in another database".to_owned(), advice))
-        } else if let Some((part, advice)) = own_tables::obstacle(&required(found, 1)?) {
+        } else if let Some((part, advice)) = own_tables::obstacle(&required(found, 1)?, true) {
             Some((part.to_owned(), advice))
         } else if kind != "BASE TABLE" {
-            let advice = "write to plain tables, or use XA mode";
+            let advice = or_mysql_xa!("write to plain tables");
             Some((format!("it is a {kind}"), advice))
         } else if !engine.eq_ignore_ascii_case("InnoDB") {
             let advice = "run ALTER TABLE … ENGINE = InnoDB";
@@ -264,7 +269,7 @@ async fn read_columns(
                 "its column {} has the unsupported type {}",
                 described.name, described.data_type
             );
-            let advice = "move such columns to another table, or use XA mode";
+            let advice = or_mysql_xa!("move such columns to another table");
             info.obstacle.get_or_insert((part, advice));
             continue;
         };
@@ -334,7 +339,7 @@ async fn read_indexes(
         }
         let Some(name) = text(row, 1)? else {
             let part = format!("its unique index {index} is on an expression");
-            obstacle.get_or_insert((part, "index a generated column instead, or use XA mode"));
+            obstacle.get_or_insert((part, or_mysql_xa!("index a generated column instead")));
             continue;
         };
         let prefix: Option<i64> = row.try_get(2)?;

@@ -17,6 +17,7 @@ use crate::{
             statement::Write,
             view::{self, Projection},
         },
+        or_mysql_xa,
         statement::TableName,
         table::{Table, is_same_column},
     },
@@ -49,8 +50,9 @@ impl SimpleView {
         refuse(
             format!("the view {} {why}", self.name),
             format!(
-                "use the table {} directly, or use XA mode",
-                self.table().name
+                "use the table {} {}",
+                self.table().name,
+                or_mysql_xa!("directly")
             ),
         )
     }

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::{
     at::{
+        advice::choose,
         escrow::{self, Bounds},
         table::Table,
     },
@@ -48,10 +49,14 @@ pub(in crate::store) fn check_escrow(table: &Table) -> Result<(), Error> {
     for position in listed {
         if let Some(why) = escrow::obstacle(table, position) {
             let name = &table.columns[position].name;
+            let option = choose("escrow_column", "--escrow-column");
             return Err(table_refusal(
                 table,
-                format!("its column {name} is declared with escrow_column, but {why}"),
-                "remove that escrow_column call from the pool builder",
+                format!("its column {name} is declared with {option}, but {why}"),
+                choose(
+                    "remove that escrow_column call from the pool builder",
+                    "remove that --escrow-column",
+                ),
             ));
         }
     }

@@ -14,8 +14,7 @@ use super::{
     admission::{Admission, has_branch},
     connection::{Poolable, PooledConnection},
 };
-use crate::store::transaction::nesting;
-use crate::{clock, error::Error, limits};
+use crate::{at::advice::choose, clock, error::Error, limits, store::transaction::nesting};
 
 /// An sqlx pool with a cache of recently used connections in front of it.
 ///
@@ -200,7 +199,8 @@ impl<DB: Poolable> ConnectionCache<DB> {
     async fn timeout_error(&self, resource: &Arc<str>) -> Error {
         let most = self.pool.options().get_max_connections();
         let reason = if self.pool.size() >= most {
-            format!("all {most} are in use; end transactions sooner, or raise max_connections")
+            let or_raise = choose(", or raise max_connections", "");
+            format!("all {most} are in use; end transactions sooner{or_raise}")
         } else {
             let options = self.pool.connect_options();
             let connecting = DB::Connection::connect_with(&options);

@@ -208,7 +208,7 @@ async fn own_obstacle(
         include_str!("own_tables.sql"),
         ") own WHERE id = $1::int8::oid)"
     );
-    let Some((part, advice)) = own_tables::obstacle(name) else {
+    let Some((part, advice)) = own_tables::obstacle(name, false) else {
         return Ok(None);
     };
     let is_own = sqlx::query_scalar(IS_OWN).bind(oid).fetch_one(connection);

@@ -16,7 +16,7 @@ use sqlx::{Connection as _, PgConnection, postgres::PgConnectOptions};
 use tokio::time::timeout;
 
 use super::codes::is_of_other_session;
-use crate::{error::Error, limits};
+use crate::{at::advice::choose, error::Error, limits};
 
 /// Begins a local transaction.
 pub(super) const BEGIN: &str = "BEGIN";
@@ -128,9 +128,13 @@ pub(super) async fn shares_sessions(
 
 fn undeclared(error: &sqlx::Error) -> Error {
     let error = accede_connect::explain(error);
+    let option = choose(
+        "call `AtPool::builder(url).behind_pooler()`",
+        "pass `--behind-pooler`",
+    );
     Error::Configuration(format!(
         "the database is behind a connection pooler that needs special handling ({error}): \
-         call `AtPool::builder(url).behind_pooler()`, and move settings such as search_path \
-         from the connection options to the database role"
+         {option}, and move settings such as search_path from the connection options to the \
+         database role"
     ))
 }

@@ -4,6 +4,7 @@ use accede_proto::server_version;
 use sqlx::{AssertSqlSafe, PgPool, Row as _};
 
 use crate::{
+    at::advice::choose,
     error::Error,
     store::pool::start_check::{check_version, failed, in_time, missing, wrong_type},
 };
@@ -105,11 +106,11 @@ pub(super) async fn check_undoer(undoer: &PgPool, other: &PgPool) -> Result<(), 
             databases.push(row.try_get::<String, _>(0).map_err(failed())?);
         }
         if databases[0] != databases[1] {
-            return Err(Error::Configuration(
-                "undo_url resolves to a different undo_log table than the pool's own URL: it \
+            let option = choose("undo_url", "--undo-url");
+            return Err(Error::Configuration(format!(
+                "{option} resolves to a different undo_log table than the pool's own URL: it \
                  must name the same database, and its role needs the same search_path"
-                    .to_owned(),
-            ));
+            )));
         }
         Ok(())
     })

@@ -8,6 +8,7 @@ use serde::Deserialize;
 use super::catalog::{TableInfo, Writes};
 use crate::{
     at::{
+        advice::choose,
         cascade::Effect,
         codec::{UndoRow, UndoTable},
         postgres::skim::Words,
@@ -70,12 +71,16 @@ impl Trigger {
         format!("its trigger {name} calls the function {function}, which {what}")
     }
 
-    /// The part of an error's advice that names the builder calls which allow the trigger.
+    /// The part of an error's advice that says how to allow the trigger.
     pub(super) fn how_to_allow(&self, table: &Table) -> String {
-        format!(
-            "allow it with `AtPool::builder(url).allow_trigger_function({:?})` or \
-             `.allow_trigger({:?}, {:?})`",
-            self.function, table.name, self.name
+        let Self { name, function, .. } = self;
+        let table = &table.name;
+        choose(
+            format!(
+                "allow it with `AtPool::builder(url).allow_trigger_function({function:?})` or \
+                 `.allow_trigger({table:?}, {name:?})`"
+            ),
+            format!("allow it with `--allow-trigger {table}:{name}`"),
         )
     }
 

@@ -19,7 +19,7 @@ use crate::store::{
     pool::{AtPool, connection::PooledConnection},
     transaction::outcome::NotCommitted,
 };
-use crate::{at::names::HOW_TO_PUBLISH, error::Error, limits::DATABASE_SILENCE, message::Message};
+use crate::{at::advice::how_to_publish, error::Error, limits::DATABASE_SILENCE, message::Message};
 
 /// The tables that a branch must not write, because it would change its own bookkeeping.
 /// `accede_inbox` and `accede_answer` are not listed: a branch's writes to them are undone like any
@@ -48,7 +48,7 @@ pub(in crate::store) fn all_names() -> String {
 /// Whether this is the name of one of Accede's tables.
 #[cfg(feature = "schema")]
 pub(crate) fn is_own(table: &str) -> bool {
-    obstacle(table).is_some()
+    NAMES.contains(&table)
         || matches!(
             table,
             "accede_inbox" | "accede_answer" | "accede_checkpoint"
@@ -61,10 +61,13 @@ pub(crate) fn is_own(table: &str) -> bool {
 
 /// If this is one of Accede's tables that a branch must not write, returns the reason and the
 /// advice.
-pub(in crate::store) fn obstacle(table: &str) -> Option<(&'static str, &'static str)> {
+pub(in crate::store) fn obstacle(
+    table: &str,
+    is_mysql: bool,
+) -> Option<(&'static str, &'static str)> {
     let own = NAMES.iter().find(|own| **own == table)?;
     let advice = match *own {
-        "accede_outbox" => HOW_TO_PUBLISH,
+        "accede_outbox" => how_to_publish(is_mysql),
         _ => "do not write to it inside global transactions",
     };
     Some(("it is one of Accede's own tables", advice))

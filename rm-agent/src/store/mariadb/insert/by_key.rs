@@ -10,6 +10,7 @@ use super::{
 };
 use crate::{
     at::{
+        advice::use_mysql_xa,
         image::RowImage,
         mysql::{
             insert::{Cell, CellKind, InsertParts, OnConflict, OwnValue},
@@ -424,7 +425,7 @@ fn check_exact(column: &Column, server: Server) -> Result<(), Error> {
                 "the key column {} has type {type_name}, which does not compare exactly",
                 column.name
             ),
-            key_advice(server, "use XA mode"),
+            key_advice(server, use_mysql_xa()),
         )),
         Some(_) => Ok(()),
     }

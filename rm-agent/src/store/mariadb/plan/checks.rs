@@ -12,8 +12,10 @@ use super::{
 };
 use crate::{
     at::{
+        advice::choose,
         cascade::Effect,
         mysql::{insert::OnConflict, statement::Write},
+        or_mysql_xa,
         statement::WriteKind,
         table::Table,
     },
@@ -46,9 +48,8 @@ impl Allowed {
                 &info.table,
                 format!("its trigger {} may write to other rows", trigger.name),
                 format!(
-                    "if it only changes the row itself, allow it with \
-                     `AtPool::builder(url).allow_trigger({:?}, {:?})`; otherwise use XA mode",
-                    info.table.name, trigger.name
+                    "if it only changes the row itself, allow it with {}",
+                    how_to_allow(&info.table.name, &trigger.name)
                 ),
             )),
             None => Ok(()),
@@ -73,7 +74,7 @@ pub(super) fn check_write(allowed: &Allowed, write: &Write, info: &TableInfo) ->
         Some(position) => {
             let name = &table.columns[position].name;
             let part = format!("the UPDATE joins tables and assigns the primary key column {name}");
-            let advice = "update the table on its own with subqueries, or use XA mode";
+            let advice = or_mysql_xa!("update the table on its own with subqueries");
             Err(table_refusal(table, part, advice))
         }
         None => Ok(()),
@@ -123,4 +124,13 @@ pub(super) fn check_obstacle(info: &TableInfo) -> Result<(), Error> {
         Some((part, advice)) => Err(table_refusal(&info.table, part.clone(), *advice)),
         None => Ok(()),
     }
+}
+
+fn how_to_allow(table: &str, trigger: &str) -> String {
+    choose(
+        format!(
+            "`AtPool::builder(url).allow_trigger({table:?}, {trigger:?})`; otherwise use XA mode"
+        ),
+        format!("`--allow-trigger {table}:{trigger}`"),
+    )
 }

@@ -17,6 +17,7 @@ use super::{
 };
 use crate::{
     at::{
+        advice::{choose, use_mysql_xa},
         mysql::{
             functions::{
                 is_built_in_with_effects, is_harmless_on_server, is_harmless_unless_stored,
@@ -25,6 +26,7 @@ use crate::{
             uses::{Call, Spelling, Uses},
             view,
         },
+        or_mysql_xa,
         statement::TableName,
     },
     clock,
@@ -119,7 +121,7 @@ async fn open_relation(
     }
     let uses = view::uses(&view.definition).map_err(|found| {
         let part = format!("it reads the view {name}: {}", found.part);
-        refuse(part, "read the underlying tables directly, or use XA mode")
+        refuse(part, or_mysql_xa!("read the underlying tables directly"))
     })?;
     Ok(pending(
         uses,
@@ -139,16 +141,17 @@ async fn open_function(
 ) -> Result<Vec<Pending>, Error> {
     let place = user.map(|user| format!(" in {user}")).unwrap_or_default();
     let refused = |why: &str, otherwise: &str| {
+        let name = call.to_string();
+        let allow = choose(
+            format!("AtPool::builder(url).allow_function({name:?})"),
+            format!("--allow-function {name}"),
+        );
         refuse(
             format!("the function {call}{place} is not known to be read-only{why}"),
-            format!(
-                "if it only reads, allow it with `AtPool::builder(url).allow_function({:?})`; \
-                 otherwise {otherwise}",
-                call.to_string()
-            ),
+            format!("if it only reads, allow it with `{allow}`; otherwise {otherwise}"),
         )
     };
-    let unknown = || refused(", so it may write", "use XA mode");
+    let unknown = || refused(", so it may write", use_mysql_xa());
     if call.spelling != Spelling::Qualified && call.name == "last_insert_id" {
         return Err(refused(
             ": with an argument, it sets the last insert id",
@@ -168,8 +171,8 @@ async fn open_function(
     };
     if function.definition.is_empty() {
         let grant = match server {
-            Server::MariaDb => "run GRANT SELECT ON mysql.proc TO <user>, or use XA mode",
-            Server::MySql => "run GRANT SHOW_ROUTINE ON *.* TO <user>, or use XA mode",
+            Server::MariaDb => or_mysql_xa!("run GRANT SELECT ON mysql.proc TO <user>"),
+            Server::MySql => or_mysql_xa!("run GRANT SHOW_ROUTINE ON *.* TO <user>"),
         };
         return Err(refused(
             ": its body is hidden from the database user",
@@ -177,7 +180,7 @@ async fn open_function(
         ));
     }
     let mut uses = routine::uses(&function.definition, &function.sql_mode)
-        .map_err(|found| refused(&format!(": {}", found.part), "use XA mode"))?;
+        .map_err(|found| refused(&format!(": {}", found.part), use_mysql_xa()))?;
     let with_queries = std::mem::take(&mut uses.with_queries);
     Ok(pending(
         uses,
@@ -216,8 +219,9 @@ fn hidden(what: &str, schema: &str, name: &str) -> Error {
     refuse(
         format!("{what} is hidden from the database user and may call functions that write"),
         format!(
-            "run GRANT SELECT, SHOW VIEW ON {} TO <user>, or use XA mode",
-            quote_qualified(schema, name)
+            "run GRANT SELECT, SHOW VIEW ON {} {}",
+            quote_qualified(schema, name),
+            or_mysql_xa!("TO <user>")
         ),
     )
 }

@@ -15,7 +15,7 @@ use super::{
     Age, Planner, refuse,
 };
 use crate::{
-    at::{mysql::view::projection, statement::TableName},
+    at::{mysql::view::projection, or_mysql_xa, statement::TableName},
     clock,
     error::Error,
 };
@@ -69,7 +69,7 @@ async fn simple_view(
                 "the view {} is not an updatable view of one table without subqueries",
                 name.name
             ),
-            "use its tables directly, or use XA mode",
+            or_mysql_xa!("use its tables directly"),
         )
     })?;
     Ok(Some(Arc::new(SimpleView {

@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use sqlx::{AssertSqlSafe, Row as _};
 
 use crate::{
-    at::names::HOW_TO_PUBLISH,
+    at::advice::how_to_publish,
     error::Error,
     store::postgres::{AtPool, plan::lacks_capture},
 };
@@ -152,7 +152,7 @@ fn refusal(kind: &str, table: &str) -> Error {
             "its rows were captured in a client encoding other than UTF8",
             "connect with client_encoding=UTF8",
         ),
-        "outbox" => of_table("it is one of Accede's own tables", HOW_TO_PUBLISH),
+        "outbox" => of_table("it is one of Accede's own tables", how_to_publish(false)),
         "altered" => of_table(
             "it was created, altered, truncated or dropped, or locked beside other DDL, \
              which cannot be undone",

@@ -14,6 +14,7 @@ use super::{
 };
 use crate::{
     at::{
+        advice::choose,
         codec::{UndoRecord, UndoTable},
         statement::TableName,
         table::{Table, quote_qualified},
@@ -42,9 +43,16 @@ type Obstacle = (String, String);
 /// one for each set of privileges.
 pub(super) const QUERIES_PER_TABLE: usize = 5;
 
-const USE_UNDO_URL: &str = "call `AtPool::builder(url).undo_url(\"postgres://…\")` with a role \
-     that can read and write all rows of the table: its owner without FORCE ROW LEVEL SECURITY, or \
-     a role with BYPASSRLS";
+fn use_undo_url() -> String {
+    let option = choose(
+        "call `AtPool::builder(url).undo_url(\"postgres://…\")`",
+        "pass `--undo-url postgres://…`",
+    );
+    format!(
+        "{option} with a role that can read and write all rows of the table: its owner without \
+         FORCE ROW LEVEL SECURITY, or a role with BYPASSRLS"
+    )
+}
 
 impl Allowed {
     pub(super) fn allows(&self, table: &Table, trigger: &Trigger) -> bool {
@@ -267,7 +275,7 @@ impl Planner {
             has.collect::<Vec<_>>().join(" AND "),
         );
         match self.query_undoer(sql).await? {
-            Some((part, _)) => Err(table_refusal(table, part, USE_UNDO_URL)),
+            Some((part, _)) => Err(table_refusal(table, part, use_undo_url())),
             None => Ok(()),
         }
     }

@@ -161,7 +161,7 @@ fn describe(
         let lower = entry.name.to_ascii_lowercase();
         let of_table = triggers.iter().filter(|trigger| trigger.table == lower);
         table.triggers = of_table.cloned().collect();
-        if let Some((part, advice)) = own_tables::obstacle(&lower) {
+        if let Some((part, advice)) = own_tables::obstacle(&lower, false) {
             table.obstacle = Some((part.to_owned(), advice));
         } else if kind.is_none_or(|(kind, _)| kind != "table") {
             let part = "it belongs to a virtual table".to_owned();

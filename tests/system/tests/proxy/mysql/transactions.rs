@@ -79,6 +79,8 @@ async fn whatever_would_commit_implicitly_or_write_unseen_is_refused() -> Result
             "{message}"
         );
     }
+    let message = client.fails("SELECT writes()", 1235).await?;
+    assert!(message.contains("`--allow-function writes`"), "{message}");
     for refused in [&[command::REFRESH, 4][..], b"\x02mysql"] {
         assert_eq!(
             client.command(refused).await?.error.map(|e| e.number),
