@@ -3,6 +3,10 @@
 //! An agent that does not hold the branch looks up its outcome in the database, and fences it off
 //! if it has not ended. The logic is the same for all databases.
 
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+
 use super::{
     BARRED, COMMITTED,
     missing::roll_back_missing,
@@ -10,7 +14,13 @@ use super::{
 };
 use crate::{
     limits,
-    store::phase_two::finish::{BranchKey, Ended, PhaseTwoError, UndoPolicy},
+    store::{
+        dialect::Concurrent,
+        phase_two::finish::{
+            BranchKey, Ended, PhaseTwoError, PreparedTransactions, UndoPolicy, XaPhaseTwo,
+        },
+        pool::AtPool,
+    },
 };
 
 /// A pool that can look up branches in its database.
@@ -23,6 +33,86 @@ pub(in crate::store) trait FindsBranches: KeepsOpen {
         key: BranchKey,
         payload: &[u8],
     ) -> impl Future<Output = Result<Self::BranchSearch, PhaseTwoError>> + Send;
+
+    /// Commits a prepared branch. A repeated call finds the branch's fence row and does nothing.
+    fn commit_branch(
+        &self,
+        key: BranchKey,
+        payload: &[u8],
+    ) -> impl Future<Output = Result<(), PhaseTwoError>> + Send;
+
+    /// See [`XaPhaseTwo::prepared`].
+    fn list_prepared(
+        &self,
+        older_than: Duration,
+        limit: usize,
+    ) -> impl Future<Output = Result<PreparedTransactions, PhaseTwoError>> + Send;
+
+    /// Runs an order, and then waits for a standby if the order's own steps do not.
+    fn confirmed<'a, T: Send>(
+        &'a self,
+        order: impl Future<Output = Result<T, PhaseTwoError>> + Send + 'a,
+    ) -> BoxFuture<'a, Result<T, PhaseTwoError>> {
+        Box::pin(order)
+    }
+}
+
+impl<DB: Concurrent> XaPhaseTwo for AtPool<DB>
+where
+    Self: FindsBranches,
+{
+    fn keep_open(&self, most: usize) {
+        AtPool::keep_open(self, most);
+    }
+
+    fn end_open(&self) -> BoxFuture<'_, ()> {
+        Box::pin(AtPool::end_open(self))
+    }
+
+    fn reset_identity(&self) {
+        self.renew_xa();
+    }
+
+    fn commit_prepared<'a>(
+        &'a self,
+        branch: BranchKey,
+        payload: &'a [u8],
+    ) -> BoxFuture<'a, Result<(), PhaseTwoError>> {
+        self.confirmed(self.commit_branch(branch, payload))
+    }
+
+    fn roll_back_prepared<'a>(
+        &'a self,
+        branch: BranchKey,
+        payload: &'a [u8],
+        policy: UndoPolicy,
+    ) -> BoxFuture<'a, Result<(), PhaseTwoError>> {
+        self.confirmed(roll_back(self, branch, payload, policy))
+    }
+
+    fn prepare_open<'a>(
+        &'a self,
+        branch: BranchKey,
+        payload: &'a [u8],
+    ) -> BoxFuture<'a, Result<Ended, PhaseTwoError>> {
+        self.confirmed(prepare_open(self, branch, payload))
+    }
+
+    fn commit_open<'a>(
+        &'a self,
+        branch: BranchKey,
+        payload: &'a [u8],
+    ) -> BoxFuture<'a, Result<Ended, PhaseTwoError>> {
+        self.confirmed(commit_open(self, branch, payload))
+    }
+
+    fn prepared(
+        &self,
+        older_than: Duration,
+        limit: usize,
+    ) -> BoxFuture<'_, Result<PreparedTransactions, PhaseTwoError>> {
+        Box::pin(self.list_prepared(older_than, limit))
+    }
 }
 
 /// The operations on a branch that this agent does not hold open.
@@ -56,7 +146,7 @@ pub(in crate::store) trait BranchSearch: Send {
 }
 
 /// Prepares a branch. Both success and refusal are durable when this returns.
-pub(in crate::store) async fn prepare_open<P: FindsBranches>(
+async fn prepare_open<P: FindsBranches>(
     pool: &P,
     key: BranchKey,
     payload: &[u8],
@@ -97,7 +187,7 @@ pub(in crate::store) async fn prepare_open<P: FindsBranches>(
 
 /// Commits a branch in one phase. Both success and refusal are durable when this returns, and a
 /// repeated order finds the fence row.
-pub(in crate::store) async fn commit_open<P: FindsBranches>(
+async fn commit_open<P: FindsBranches>(
     pool: &P,
     key: BranchKey,
     payload: &[u8],
@@ -130,7 +220,7 @@ pub(in crate::store) async fn commit_open<P: FindsBranches>(
 }
 
 /// Rolls a branch back, and keeps it from being prepared later. Durable when it returns.
-pub(in crate::store) async fn roll_back<P: FindsBranches>(
+async fn roll_back<P: FindsBranches>(
     pool: &P,
     key: BranchKey,
     payload: &[u8],

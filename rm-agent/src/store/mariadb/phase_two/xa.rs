@@ -29,73 +29,15 @@ use crate::{
     error::Error,
     limits,
     store::{
-        phase_two::finish::{
-            BranchKey, Ended, PhaseTwoError, PreparedTransaction, PreparedTransactions, UndoPolicy,
-            XaPhaseTwo,
-        },
+        phase_two::finish::{BranchKey, PhaseTwoError, PreparedTransaction, PreparedTransactions},
         tables::own_tables::OwnTables as _,
         xa::{
             BARRED,
             missing::commit_missing,
-            orders::{self, BranchSearch, FindsBranches},
+            orders::{BranchSearch, FindsBranches},
         },
     },
 };
-
-impl XaPhaseTwo for AtPool {
-    fn keep_open(&self, most: usize) {
-        AtPool::keep_open(self, most);
-    }
-
-    fn end_open(&self) -> BoxFuture<'_, ()> {
-        Box::pin(AtPool::end_open(self))
-    }
-
-    fn reset_identity(&self) {
-        self.renew_xa();
-    }
-
-    fn commit_prepared<'a>(
-        &'a self,
-        branch: BranchKey,
-        payload: &'a [u8],
-    ) -> BoxFuture<'a, Result<(), PhaseTwoError>> {
-        self.durably(commit_prepared(self, branch, payload))
-    }
-
-    fn roll_back_prepared<'a>(
-        &'a self,
-        branch: BranchKey,
-        payload: &'a [u8],
-        policy: UndoPolicy,
-    ) -> BoxFuture<'a, Result<(), PhaseTwoError>> {
-        self.durably(roll_back_prepared(self, branch, payload, policy))
-    }
-
-    fn prepare_open<'a>(
-        &'a self,
-        branch: BranchKey,
-        payload: &'a [u8],
-    ) -> BoxFuture<'a, Result<Ended, PhaseTwoError>> {
-        self.durably(prepare_open(self, branch, payload))
-    }
-
-    fn commit_open<'a>(
-        &'a self,
-        branch: BranchKey,
-        payload: &'a [u8],
-    ) -> BoxFuture<'a, Result<Ended, PhaseTwoError>> {
-        self.durably(commit_open(self, branch, payload))
-    }
-
-    fn prepared(
-        &self,
-        older_than: Duration,
-        limit: usize,
-    ) -> BoxFuture<'_, Result<PreparedTransactions, PhaseTwoError>> {
-        Box::pin(prepared(self, older_than, limit))
-    }
-}
 
 /// The state of a branch for which `XA COMMIT` or `XA ROLLBACK` found no transaction.
 enum BranchState {
@@ -106,7 +48,7 @@ enum BranchState {
 }
 
 /// Commits a branch. Durable when it returns; a repeat finds the branch's row and does nothing.
-pub(crate) async fn commit_prepared(
+async fn commit_prepared(
     pool: &AtPool,
     key: BranchKey,
     payload: &[u8],
@@ -132,37 +74,27 @@ pub(crate) async fn commit_prepared(
     Err(held_elsewhere(&name))
 }
 
-/// Rolls a branch back, and keeps it from being prepared later. Durable when it returns.
-pub(crate) async fn roll_back_prepared(
-    pool: &AtPool,
-    key: BranchKey,
-    payload: &[u8],
-    policy: UndoPolicy,
-) -> Result<(), PhaseTwoError> {
-    orders::roll_back(pool, key, payload, policy).await
-}
-
-/// Prepares a branch that may have been kept open. Both success and refusal are durable.
-pub(crate) async fn prepare_open(
-    pool: &AtPool,
-    key: BranchKey,
-    payload: &[u8],
-) -> Result<Ended, PhaseTwoError> {
-    orders::prepare_open(pool, key, payload).await
-}
-
-/// Commits, in one phase, a branch that may have been kept open. Both success and refusal are
-/// durable.
-pub(crate) async fn commit_open(
-    pool: &AtPool,
-    key: BranchKey,
-    payload: &[u8],
-) -> Result<Ended, PhaseTwoError> {
-    orders::commit_open(pool, key, payload).await
-}
-
 impl FindsBranches for AtPool {
     type BranchSearch = BranchLookup;
+
+    async fn commit_branch(&self, key: BranchKey, payload: &[u8]) -> Result<(), PhaseTwoError> {
+        commit_prepared(self, key, payload).await
+    }
+
+    async fn list_prepared(
+        &self,
+        older_than: Duration,
+        limit: usize,
+    ) -> Result<PreparedTransactions, PhaseTwoError> {
+        prepared(self, older_than, limit).await
+    }
+
+    fn confirmed<'a, T: Send>(
+        &'a self,
+        order: impl Future<Output = Result<T, PhaseTwoError>> + Send + 'a,
+    ) -> BoxFuture<'a, Result<T, PhaseTwoError>> {
+        self.durably(order)
+    }
 
     async fn search(&self, key: BranchKey, payload: &[u8]) -> Result<BranchLookup, PhaseTwoError> {
         Ok(BranchLookup {
@@ -477,7 +409,7 @@ async fn fence_off(
 /// Lists up to `limit` prepared transactions of this cluster and database that were first seen at
 /// least `older_than` ago, and counts all on the server. The server itself has no maximum for them,
 /// and does not know their ages.
-pub(crate) async fn prepared(
+async fn prepared(
     pool: &AtPool,
     older_than: Duration,
     limit: usize,

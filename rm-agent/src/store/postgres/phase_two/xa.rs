@@ -6,7 +6,6 @@
 
 use std::time::Duration;
 
-use futures_util::future::BoxFuture;
 use sqlx::{AssertSqlSafe, Postgres, Row as _};
 
 use super::super::{
@@ -17,79 +16,21 @@ use crate::{
     error::{Error, sql_state},
     limits,
     store::{
-        phase_two::finish::{
-            BranchKey, Ended, PhaseTwoError, PreparedTransaction, PreparedTransactions, UndoPolicy,
-            XaPhaseTwo,
-        },
+        phase_two::finish::{BranchKey, PhaseTwoError, PreparedTransaction, PreparedTransactions},
         standby::{confirm, confirm_if_slow},
         tables::own_tables::OwnTables as _,
         xa::{
             BARRED,
             missing::commit_missing,
             name::{branch_of, of_branch},
-            orders::{self, BranchSearch, FindsBranches},
+            orders::{BranchSearch, FindsBranches},
         },
     },
 };
 
-impl XaPhaseTwo for AtPool {
-    fn keep_open(&self, most: usize) {
-        AtPool::keep_open(self, most);
-    }
-
-    fn end_open(&self) -> BoxFuture<'_, ()> {
-        Box::pin(AtPool::end_open(self))
-    }
-
-    fn reset_identity(&self) {
-        self.renew_xa();
-    }
-
-    fn commit_prepared<'a>(
-        &'a self,
-        branch: BranchKey,
-        _: &'a [u8],
-    ) -> BoxFuture<'a, Result<(), PhaseTwoError>> {
-        Box::pin(commit_prepared(self, branch))
-    }
-
-    fn roll_back_prepared<'a>(
-        &'a self,
-        branch: BranchKey,
-        _: &'a [u8],
-        policy: UndoPolicy,
-    ) -> BoxFuture<'a, Result<(), PhaseTwoError>> {
-        Box::pin(roll_back_prepared(self, branch, policy))
-    }
-
-    fn prepare_open<'a>(
-        &'a self,
-        branch: BranchKey,
-        _: &'a [u8],
-    ) -> BoxFuture<'a, Result<Ended, PhaseTwoError>> {
-        Box::pin(prepare_open(self, branch))
-    }
-
-    fn commit_open<'a>(
-        &'a self,
-        branch: BranchKey,
-        _: &'a [u8],
-    ) -> BoxFuture<'a, Result<Ended, PhaseTwoError>> {
-        Box::pin(commit_open(self, branch))
-    }
-
-    fn prepared(
-        &self,
-        older_than: Duration,
-        limit: usize,
-    ) -> BoxFuture<'_, Result<PreparedTransactions, PhaseTwoError>> {
-        Box::pin(prepared(self, older_than, limit))
-    }
-}
-
 /// Commits a prepared XA branch durably. A repeated call finds the branch's fence row and does
 /// nothing.
-pub(crate) async fn commit_prepared(pool: &AtPool, key: BranchKey) -> Result<(), PhaseTwoError> {
+async fn commit_prepared(pool: &AtPool, key: BranchKey) -> Result<(), PhaseTwoError> {
     let mut search = pool.search(key, &[]).await?;
     if search.commit().await? {
         return Ok(());
@@ -108,28 +49,20 @@ pub(crate) async fn commit_prepared(pool: &AtPool, key: BranchKey) -> Result<(),
     search.await_standby().await
 }
 
-/// Rolls a branch back, and keeps it from being prepared later. Durable when it returns.
-pub(crate) async fn roll_back_prepared(
-    pool: &AtPool,
-    key: BranchKey,
-    policy: UndoPolicy,
-) -> Result<(), PhaseTwoError> {
-    orders::roll_back(pool, key, &[], policy).await
-}
-
-/// Prepares a branch that may have been kept open. Both success and refusal are durable on return.
-pub(crate) async fn prepare_open(pool: &AtPool, key: BranchKey) -> Result<Ended, PhaseTwoError> {
-    orders::prepare_open(pool, key, &[]).await
-}
-
-/// Commits in one phase a branch that may have been kept open. Both success and refusal are durable
-/// on return.
-pub(crate) async fn commit_open(pool: &AtPool, key: BranchKey) -> Result<Ended, PhaseTwoError> {
-    orders::commit_open(pool, key, &[]).await
-}
-
 impl FindsBranches for AtPool {
     type BranchSearch = BranchLookup;
+
+    async fn commit_branch(&self, key: BranchKey, _: &[u8]) -> Result<(), PhaseTwoError> {
+        commit_prepared(self, key).await
+    }
+
+    async fn list_prepared(
+        &self,
+        older_than: Duration,
+        limit: usize,
+    ) -> Result<PreparedTransactions, PhaseTwoError> {
+        prepared(self, older_than, limit).await
+    }
 
     async fn search(&self, key: BranchKey, _: &[u8]) -> Result<BranchLookup, PhaseTwoError> {
         Ok(BranchLookup {
@@ -263,7 +196,7 @@ impl BranchLookup {
 
 /// Counts the server's prepared transactions, and lists up to `limit` of this cluster's in this
 /// database that are older than `older_than`.
-pub(crate) async fn prepared(
+async fn prepared(
     pool: &AtPool,
     older_than: Duration,
     limit: usize,
