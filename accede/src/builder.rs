@@ -2,7 +2,7 @@
 
 use std::{env, fmt};
 
-use accede_link::{context::test_body, session::DEFAULT_COORDINATOR};
+use accede_link::{context::test_body, safety, session::DEFAULT_COORDINATOR};
 use accede_rm_agent::{RmAgent, RmAgentBuilder, mariadb, postgres, sqlite};
 use accede_tm_client::{TransactionClient, TransactionClientBuilder};
 
@@ -39,6 +39,8 @@ impl<P> fmt::Debug for Builder<P> {
 impl Builder {
     pub(crate) fn new(name: &str) -> Self {
         tls::ensure_default_provider();
+        // The level decides how the database's URL is read. `start` reports an unknown one.
+        let _ = safety::raise_to(SAFETY_LEVEL);
         let settings = Settings {
             name: name.to_owned(),
             resource: name.to_owned(),
@@ -113,8 +115,8 @@ impl<P> Builder<P> {
         self
     }
 
-    /// Starts the agent and the client, and raises the process to safety level 1. Neither the
-    /// coordinator nor the database has to be up.
+    /// Starts the agent and the client at safety level 1. Neither the coordinator nor the database
+    /// has to be up.
     ///
     /// The coordinator is at `ACCEDE_COORDINATOR`, or else at `http://127.0.0.1:7700`. The
     /// credentials come from the `ACCEDE_CLIENT_…` variables.

@@ -64,6 +64,9 @@ fn cause(error: &dyn DatabaseError) -> Cause {
     if accede_connect::is_tls_failure(error) {
         return Cause::UrlOptions;
     }
+    if accede_connect::is_tunnel_failure(error) {
+        return Cause::Unreachable;
+    }
     if let Some(error) = error.try_downcast_ref::<MySqlDatabaseError>() {
         return match error.number() {
             number if accede_connect::is_mysql_login_error(number) => Cause::Login,

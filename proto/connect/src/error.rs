@@ -103,7 +103,7 @@ const REMEDIES: [(&str, &str); 5] = [
     (
         "not valid for name",
         "use a host that is a subjectAltName of the server's certificate, or if it has none, write \
-         sslmode=verify-ca",
+         sslmode=verify-ca, name its authority with sslrootcert=FILE, and set ACCEDE_SAFETY=1",
     ),
 ];
 
@@ -114,12 +114,14 @@ const UNTRUSTED: &str = "no trusted authority has signed the server's certificat
 /// readers take for a line of their SQL.
 #[must_use]
 pub fn explain(error: &sqlx::Error) -> String {
-    if let sqlx::Error::Database(error) = error
-        && error.try_downcast_ref::<PgDatabaseError>().is_some()
-    {
-        return format!("error returned from database: {}", error.message());
+    match error.as_database_error() {
+        Some(database) if database.try_downcast_ref::<PgDatabaseError>().is_some() => {
+            format!("error returned from database: {}", database.message())
+        }
+        // A tunnel's error has its remedy already.
+        Some(_) => error.to_string(),
+        None => with_remedy(error.to_string()),
     }
-    with_remedy(error.to_string())
 }
 
 /// Appends the remedy, if the text is that of a certificate error.

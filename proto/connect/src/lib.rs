@@ -27,6 +27,6 @@ pub use self::{
     probe::{HAS_IDENTITY, Health, Probe, Server},
     secrets::Secrets,
     server_tls::{ServerTls, unverified_connector},
-    tunnel::is_tls_failure,
+    tunnel::{is_tls_failure, is_tunnel_failure},
     url::{Authorities, DatabaseUrl, Kind, TlsMode},
 };

@@ -32,3 +32,6 @@ pub const TUNNEL_HANDSHAKES: Duration = Duration::from_secs(30);
 /// How long a tunnel pauses after it has failed to accept a connection, as for a lack of file
 /// descriptors.
 pub const TUNNEL_ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+
+/// How long a tunnel still relays responses after it has failed to relay a request.
+pub(crate) const TUNNEL_LAST_RESPONSE: Duration = Duration::from_secs(1);

@@ -24,7 +24,7 @@ use rustls::{
 use tokio::{net::TcpListener, time::sleep};
 use tokio_rustls::TlsAcceptor;
 
-pub use self::failure::is_tls_failure;
+pub use self::failure::{is_tls_failure, is_tunnel_failure};
 use crate::{
     Authorities, DatabaseUrl, Kind, ServerTls, TlsMode, limits::TUNNEL_ACCEPT_PAUSE, url::Tls,
 };

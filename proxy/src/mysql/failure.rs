@@ -99,6 +99,8 @@ fn from_database(error: &sqlx::Error) -> Error {
         Some(server) if server.number() == SNAPSHOT_CONFLICT => {
             Error::own(codes::DEADLOCK, server.message())
         }
+        // Drivers would take its number for the loss of their own connection.
+        Some(server) if accede_connect::is_tunnel_failure(server) => Error::rollback(error),
         Some(server) => Error {
             number: server.number(),
             state: server.code().unwrap_or("HY000").to_owned(),

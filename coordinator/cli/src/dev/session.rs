@@ -41,6 +41,9 @@ pub(super) enum Cause {
 
 impl Cause {
     fn of(error: &dyn sqlx::error::DatabaseError) -> Self {
+        if accede_connect::is_tunnel_failure(error) {
+            return Self::Lost;
+        }
         if let Some(error) = error.try_downcast_ref::<MySqlDatabaseError>() {
             return match error.number() {
                 1053 | 1927 | 4031 => Self::Lost,

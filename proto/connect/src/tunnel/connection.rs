@@ -8,12 +8,15 @@ use tokio::{
         sink, split,
     },
     net::TcpStream,
-    time::timeout,
+    time::{sleep, timeout},
 };
 use tokio_rustls::{client, server};
 
 use super::{Tunnel, failure::Failure};
-use crate::{Kind, limits::TUNNEL_HANDSHAKES};
+use crate::{
+    Kind,
+    limits::{TUNNEL_HANDSHAKES, TUNNEL_LAST_RESPONSE},
+};
 
 type FromSqlx = server::TlsStream<TcpStream>;
 type ToServer = client::TlsStream<TcpStream>;
@@ -47,10 +50,19 @@ pub(super) async fn relay(tunnel: &Tunnel, client: TcpStream) -> io::Result<()> 
         }
         copy(&mut from_server, &mut to_client).await.map(drop)
     };
+    let requests = async {
+        let copied = copy(&mut from_client, &mut to_server).await;
+        if copied.is_err() {
+            // A server that closes the connection usually says why, and that is still to be relayed.
+            sleep(TUNNEL_LAST_RESPONSE).await;
+        }
+        copied.map(drop)
+    };
     // The first end closes both sockets, because a server that has vanished never closes its own.
     tokio::select! {
-        copied = copy(&mut from_client, &mut to_server) => copied.map(drop),
+        biased;
         copied = responses => copied,
+        copied = requests => copied,
     }
 }
 

@@ -15,6 +15,8 @@ const POSTGRES_CANNOT_CONNECT_NOW: &str = "57P03";
 const MYSQL_TLS_FAILED: u16 = 2026;
 const MYSQL_CONNECTION_FAILED: u16 = 2003;
 
+const UNREACHABLE: &str = "the server cannot be reached";
+
 pub(super) enum Failure {
     /// The URL's options do not fit the server, so another attempt would fail too.
     Tls(String),
@@ -44,7 +46,7 @@ impl Failure {
                     ErrorKind::ConnectionRefused => POSTGRES_CANNOT_CONNECT_NOW,
                     _ => POSTGRES_CONNECTION_FAILED,
                 };
-                let message = format!("the server cannot be reached: {error}");
+                let message = format!("{UNREACHABLE}: {error}");
                 (sqlstate, MYSQL_CONNECTION_FAILED, message)
             }
         };
@@ -72,4 +74,11 @@ pub fn is_tls_failure(error: &dyn DatabaseError) -> bool {
         Some(error) => error.number() == MYSQL_TLS_FAILED,
         None => error.code().as_deref() == Some(POSTGRES_TLS_FAILED),
     }
+}
+
+/// Whether a tunnel has reported that it has no connection to the server, for whatever reason.
+#[must_use]
+pub fn is_tunnel_failure(error: &dyn DatabaseError) -> bool {
+    // The codes would not tell, because PostgreSQL itself sends them too.
+    error.message().starts_with(UNREACHABLE) || is_tls_failure(error)
 }

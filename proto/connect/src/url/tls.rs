@@ -19,7 +19,11 @@ const HOW_TO_PIN: &str = "if the certificate names no host, name its authority w
 const NOT_VERIFIED: &str = "sslrootcert has no effect with sslmode=prefer, which is the default and \
     verifies no certificate; write sslmode=verify-full";
 
-const HOW_TO_VERIFY_CA: &str = "if the certificate names no host, write sslmode=verify-ca";
+const HOW_TO_VERIFY_CA: &str =
+    "if the certificate names no host, write sslmode=verify-ca and set ACCEDE_SAFETY=1";
+
+const HOW_TO_USE_SOCKET: &str =
+    "a Unix socket needs no TLS, so you can also write sslmode=disabled";
 
 /// How strictly a connection is protected, from the weakest mode to the strongest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -111,6 +115,7 @@ impl Tls {
             && authorities.is_some()
             && target.socket.is_none();
         let weakness = match mode {
+            TlsMode::VerifyCa if target.socket.is_some() => Some((NOT_PINNED, HOW_TO_USE_SOCKET)),
             TlsMode::VerifyCa if !is_pinned => Some((NOT_PINNED, HOW_TO_PIN)),
             TlsMode::Prefer if names_authorities => Some((NOT_VERIFIED, HOW_TO_VERIFY_CA)),
             _ => None,

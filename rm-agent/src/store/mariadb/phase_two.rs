@@ -75,6 +75,12 @@ pub(super) fn failure(error: &sqlx::Error) -> PhaseTwoError {
 /// Whether the error means that the database currently accepts no writes from any client. That is
 /// treated like a server that does not respond.
 pub(in crate::store) fn is_outage(error: &sqlx::Error) -> bool {
+    if error
+        .as_database_error()
+        .is_some_and(accede_connect::is_tunnel_failure)
+    {
+        return true;
+    }
     matches!(
         error_number(error).unwrap_or_default(),
         // The server accepts no more sessions, or none from this host or user.

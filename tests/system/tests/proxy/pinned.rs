@@ -95,7 +95,7 @@ async fn other_authorities_are_refused(base: &str, own: &str, other: &str) -> Re
             &["serve", "--listen", &listen, "--store", &url],
         ] {
             let error = refusal(own, command).await?;
-            assert!(error.contains(expected), "{command:?}: {error}");
+            assert_eq!(error.matches(expected).count(), 1, "{command:?}: {error}");
         }
     }
     let url = format!("{closed}?sslmode=verify-ca&sslrootcert={own}");
