@@ -6,7 +6,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use super::{Claim, Isolation, Server, locks};
+use super::{Access, Advisory, Claim, Cursor, Isolation, Kind, Server, Sql, locks, sql::mentions};
 use crate::{ErrorResponse, codes, target::Targets};
 
 /// Removes what a client has set. RESET ALL leaves out the two roles.
@@ -39,6 +39,17 @@ pub struct Options {
     pub is_mark: &'static str,
 }
 
+/// The server's transaction on a held session. It can begin again while it has no work.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Transaction {
+    pub(super) began: Instant,
+    pub(super) level: Isolation,
+    /// A local transaction has committed in it.
+    pub(super) has_committed: bool,
+    /// A local transaction has rolled back in it, wholly or to a savepoint.
+    pub(super) has_rolled_back: bool,
+}
+
 /// A held session.
 #[derive(Debug)]
 pub struct Branch<L> {
@@ -48,11 +59,9 @@ pub struct Branch<L> {
     pub(super) deadline: Instant,
     /// The statement that follows each BEGIN.
     pub(super) mark: String,
-    /// When the transaction began, and at which level.
-    pub(super) begun: Option<(Instant, Isolation)>,
+    /// Present from the first BEGIN on.
+    pub(super) transaction: Option<Transaction>,
     pub(super) is_in_use: bool,
-    /// A local transaction has committed since BEGIN.
-    pub(super) has_committed: bool,
     /// A local transaction has committed something that a rollback would lose.
     pub(super) has_work: bool,
     /// The statements of a local commit that the client has been told of, until the server has run
@@ -71,8 +80,6 @@ pub struct Branch<L> {
     pub(super) locker: Weak<()>,
     /// Each is alive while its local transaction is open.
     pub(super) claims: Vec<Weak<Claim>>,
-    /// A local transaction has rolled back since BEGIN, wholly or to a savepoint.
-    pub(super) has_rolled_back: bool,
     /// The tables whose lost writes have not been repeated, each with the reason for a rollback.
     pub(super) lost_writes: BTreeMap<u64, String>,
     /// The tables to which a local transaction has written `now()`.
@@ -87,9 +94,8 @@ impl<L> Branch<L> {
             server,
             deadline,
             mark,
-            begun: None,
+            transaction: None,
             is_in_use: false,
-            has_committed: false,
             has_work: false,
             postponed: &[],
             has_advisory_locks: false,
@@ -99,7 +105,6 @@ impl<L> Branch<L> {
             emptied_tables: BTreeSet::new(),
             locker: Weak::new(),
             claims: Vec::new(),
-            has_rolled_back: false,
             lost_writes: BTreeMap::new(),
             timed_tables: Targets::new(),
         }
@@ -128,8 +133,8 @@ impl<L> Branch<L> {
     /// When the transaction began, if it has anything to commit or locks to keep until the
     /// decision. Otherwise it can end with a plain COMMIT, which needs no fsync.
     pub fn needs_decision(&self) -> Option<Instant> {
-        let (begun, _) = self.begun?;
-        (self.has_work || self.has_advisory_locks).then_some(begun)
+        let began = self.transaction?.began;
+        (self.has_work || self.has_advisory_locks).then_some(began)
     }
 
     /// The SQL that goes ahead of the statement that ends the transaction. It restores the proxy's
@@ -144,16 +149,75 @@ impl<L> Branch<L> {
         sql
     }
 
+    /// The isolation level of the transaction, once that has begun.
+    pub(super) fn level(&self) -> Option<Isolation> {
+        Some(self.transaction?.level)
+    }
+
+    /// Records a BEGIN, which may follow the rollback of an earlier transaction.
+    pub(super) fn begin(&mut self, now: Instant, level: Isolation) {
+        self.transaction = Some(Transaction {
+            began: now,
+            level,
+            has_committed: false,
+            has_rolled_back: false,
+        });
+        self.server.settings = None;
+    }
+
+    pub(super) fn note_rollback(&mut self) {
+        if let Some(transaction) = &mut self.transaction {
+            transaction.has_rolled_back = true;
+        }
+    }
+
+    /// Notes what a client's statement may leave in the session, before it is sent. Returns whether
+    /// it may release an advisory lock.
+    pub(super) fn note_start(&mut self, sql: &Sql, client: u64) -> bool {
+        let takes_lock = sql.effects.takes.is_some();
+        let unlocks = match sql.effects.releases {
+            // Pools release all locks whenever they take a connection back, even if it has none.
+            Some(Advisory::UnlockAll) => self.has_advisory_locks || takes_lock,
+            releases => releases.is_some(),
+        };
+        self.has_advisory_locks |= takes_lock || unlocks;
+        if let Some(Cursor::Hold(name)) = &sql.cursor {
+            self.held_cursors.insert(name.clone(), client);
+        }
+        self.has_ddl |= sql.access == Access::Utility || sql.kind == Kind::Procedure;
+        unlocks
+    }
+
+    /// Notes what a client's statement has created or removed.
+    pub(super) fn note_success(&mut self, sql: &Sql, client: u64) {
+        match sql.kind {
+            Kind::RollbackTo(_) => self.note_rollback(),
+            Kind::Drop => self
+                .temporary_tables
+                .retain(|name, _| !mentions(&sql.text, name)),
+            _ => {}
+        }
+        for name in &sql.effects.kept_tables {
+            self.temporary_tables.insert(name.clone(), client);
+        }
+        match &sql.cursor {
+            Some(Cursor::Close(Some(name))) => drop(self.held_cursors.remove(name)),
+            Some(Cursor::Close(None)) => self.held_cursors.clear(),
+            _ => {}
+        }
+    }
+
     /// Whether the transaction begins again before a local transaction at level `wanted`, which
     /// then gets that level and a new snapshot.
     pub(super) fn restarts_for(&self, wanted: Isolation, options: &Options) -> bool {
-        let Some((_, level)) = self.begun else {
+        let Some(transaction) = self.transaction else {
             return false;
         };
+        let level = transaction.level;
         // The operator's level protects a write against changes since any earlier read, so its
         // snapshot must outlast the local transactions.
         let keeps_snapshot = level == Isolation::ReadCommitted
-            || self.has_committed && options.isolation > Isolation::ReadCommitted;
+            || transaction.has_committed && options.isolation > Isolation::ReadCommitted;
         !self.has_work && self.held_cursors.is_empty() && (wanted != level || !keeps_snapshot)
     }
 
@@ -164,7 +228,7 @@ impl<L> Branch<L> {
         wanted: Isolation,
         options: &Options,
     ) -> Result<(), ErrorResponse> {
-        let Some((_, level)) = self.begun.filter(|_| !self.restarts_for(wanted, options)) else {
+        let Some(level) = self.level().filter(|_| !self.restarts_for(wanted, options)) else {
             return Ok(());
         };
         if wanted == level || Isolation::ReadCommitted < wanted && wanted < level {
@@ -183,7 +247,7 @@ impl<L> Branch<L> {
     /// Whether a local retry after this error would fail again: the earlier local transactions
     /// keep their locks and their snapshot.
     pub(super) fn is_doomed_by(&self, error: &ErrorResponse, options: &Options) -> bool {
-        let has_old_snapshot = self.begun.is_some_and(|(_, level)| {
+        let has_old_snapshot = self.level().is_some_and(|level| {
             level > Isolation::ReadCommitted && !self.restarts_for(level, options)
         });
         error.code() == codes::DEADLOCK_DETECTED

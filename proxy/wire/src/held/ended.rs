@@ -70,7 +70,7 @@ impl Ended {
 
     /// Whether a row with this `xmax` certainly had no running locker or writer. SQL cannot see whether
     /// an `xmax` is a transaction's id or a multixact's, so it must not be a possible multixact.
-    pub(super) fn frees(&self, xmax: u32, next_multixact: u32) -> bool {
+    pub(super) fn is_unlocked(&self, xmax: u32, next_multixact: u32) -> bool {
         let since_oldest = |id: u32| id.wrapping_sub(self.oldest_multixact);
         xmax == 0 || since_oldest(xmax) >= since_oldest(next_multixact) && self.includes(xmax)
     }
@@ -100,7 +100,7 @@ mod tests {
     }
 
     fn free(ended: &Ended, ids: Range<u32>) -> Vec<u32> {
-        ids.filter(|id| ended.frees(*id, 5)).collect()
+        ids.filter(|id| ended.is_unlocked(*id, 5)).collect()
     }
 
     #[test]
@@ -117,7 +117,7 @@ mod tests {
     #[test]
     fn possible_multixact_is_never_free() {
         let ended = after(&Ended::default(), [100, 100, 100], "");
-        let free = |next| Vec::from_iter((3..9).filter(|id| ended.frees(*id, next)));
+        let free = |next| Vec::from_iter((3..9).filter(|id| ended.is_unlocked(*id, next)));
         assert_eq!(free(7), [3, 4, 7, 8]);
         assert_eq!(free(4), [4], "the multixacts have wrapped around");
     }

@@ -155,7 +155,8 @@ impl Withheld {
             return None;
         }
         let next_multixact = age.cast_unsigned().wrapping_add(1);
-        let is_free = |id| u32::try_from(id).is_ok_and(|id| self.ended.frees(id, next_multixact));
+        let is_free =
+            |id| u32::try_from(id).is_ok_and(|id| self.ended.is_unlocked(id, next_multixact));
         if !numbers.all(is_free) {
             self.verdict = Verdict::InDoubt;
         }

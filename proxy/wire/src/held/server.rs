@@ -2,6 +2,7 @@
 
 use std::{
     collections::{BTreeMap, HashMap},
+    hash::{DefaultHasher, Hash, Hasher as _},
     sync::{Arc, OnceLock},
 };
 
@@ -37,6 +38,13 @@ impl<L> Pipe<L> {
 
 /// The name of a prepared statement or a portal.
 pub(super) type Name = Box<[u8]>;
+
+/// The name under which the proxy prepares a statement of its own.
+pub(super) fn hashed_name(key: impl Hash) -> Name {
+    let mut hasher = DefaultHasher::new();
+    key.hash(&mut hasher);
+    format!("accede {:x}", hasher.finish()).into_bytes().into()
+}
 
 /// A prepared statement of a client. It is parsed again on any server that lacks it.
 #[derive(Debug)]
@@ -124,6 +132,13 @@ impl<L> Server<L> {
             frontend::QUERY,
             &[sql.as_bytes(), b"\0"],
         );
+    }
+
+    /// The names of the prepared statements that meet a condition.
+    pub(super) fn names(&self, is_wanted: impl Fn(&[u8], &Parsed) -> bool) -> Vec<Name> {
+        let statements = self.statements.iter();
+        let wanted = statements.filter(|(name, parsed)| is_wanted(name, parsed));
+        wanted.map(|(name, _)| name.clone()).collect()
     }
 
     pub(super) fn major_version(&self) -> u32 {

@@ -93,6 +93,12 @@ impl Settings {
         }
     }
 
+    /// A setting's value, unless it is the one with which the connection began.
+    pub(super) fn changed_value(&self, name: &str) -> Option<&[u8]> {
+        let value = self.values.get(name)?;
+        (self.initial.get(name) != Some(value)).then_some(value)
+    }
+
     /// Notes the name of a setting that has changed for the session.
     pub(super) fn note(&mut self, change: &Change) {
         if let Some(name) = change

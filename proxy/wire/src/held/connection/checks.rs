@@ -4,9 +4,12 @@ use std::sync::Arc;
 
 use super::{Connection, Place, Step, local::Status};
 use crate::{
-    ErrorResponse, Scope, codes,
-    guard::{REFUSE_WRITES, lost_xid},
-    held::{Access, Advisory, Cursor, Host, Isolation, Kind, Server, Sql, sql::mentions},
+    ErrorResponse, codes,
+    guard::REFUSE_WRITES,
+    held::{
+        Access, Advisory, Branch, Cursor, Host, Isolation, Kind, Options, Server, Sql,
+        locks::SessionLocks, sql::mentions,
+    },
 };
 
 /// Fails if a temporary table hides a permanent one.
@@ -31,26 +34,6 @@ pub(super) fn unknown_setting() -> ErrorResponse {
 }
 
 impl<H: Host> Connection<'_, H> {
-    /// The error for a write on the client's own session, if it must not write there.
-    pub(super) fn guard(&self) -> Option<ErrorResponse> {
-        match self.scope {
-            Scope::Plain if self.requires_xid && !self.local.is_ordinary => Some(lost_xid()),
-            Scope::Plain | Scope::Local => None,
-            Scope::Closed => Some(ErrorResponse::new(
-                codes::READ_ONLY_TRANSACTION,
-                "the request has responded, and its global transaction has rolled back or is still \
-                 undecided; write before the response, or after the global commit",
-            )),
-            Scope::Global(xid) => Some(ErrorResponse::new(
-                codes::TRANSACTION_ROLLBACK,
-                &format!(
-                    "the global transaction {xid} has committed, so it accepts no more writes; \
-                     finish the work before the commit, or run it in a new transaction"
-                ),
-            )),
-        }
-    }
-
     /// Checks that a statement may run on the current server.
     pub(super) fn check(&mut self, sql: &Sql) -> Step {
         if let Some(name) = sql
@@ -66,21 +49,25 @@ impl<H: Host> Connection<'_, H> {
             .into());
         }
         self.check_session_locks(sql)?;
-        match self.servers.current {
-            Place::Own => self.check_on_own(sql),
-            Place::Held(_) => self
-                .check_on_held(sql)
-                .and_then(|()| self.check_snapshot(sql)),
-            Place::Peer(_) => Ok(()),
+        if self.servers.current == Place::Own {
+            return self.check_on_own(sql);
         }
+        // A peer checks its statements itself.
+        let wanted = self.isolation();
+        if let Some(branch) = self.servers.branch() {
+            check_on_held(sql, branch, self.id, &self.locks, self.options)?;
+            check_snapshot(sql, branch, wanted, self.local.status)?;
+        }
+        Ok(())
     }
 
     /// A statement that must follow the client's, and the error that replaces its own.
     pub(super) fn check_afterwards(&self, sql: &Sql) -> Option<(&'static str, ErrorResponse)> {
         match (self.servers.current, sql.effects.kept_tables.first()) {
-            (Place::Own, _) if matches!(sql.access, Access::Call | Access::Write) => {
-                Some((REFUSE_WRITES, self.guard()?))
-            }
+            (Place::Own, _) if matches!(sql.access, Access::Call | Access::Write) => Some((
+                REFUSE_WRITES,
+                self.scope.write_refusal(self.local.is_ordinary)?,
+            )),
             (Place::Held(_), Some(name)) => Some((
                 REFUSE_HIDING,
                 unsupported(&format!(
@@ -110,7 +97,7 @@ impl<H: Host> Connection<'_, H> {
             return Ok(());
         };
         let is_at_peer = |(held, peer): &mut (_, Box<Server<_>>)| {
-            *held == xid && self.committed != Some(xid) && self.host.is_alive(&mut peer.pipe)
+            *held == xid && self.scope.committed != Some(xid) && self.host.is_alive(&mut peer.pipe)
         };
         let is_open = self.servers.current.xid() == Some(xid)
             || self.host.holds(xid)
@@ -129,97 +116,96 @@ impl<H: Host> Connection<'_, H> {
     fn check_on_own(&self, sql: &Sql) -> Step {
         let writes = match sql.access {
             // The check after the statement can tell temporary tables from others.
-            Access::Write => !self.has_temporary_tables,
+            Access::Write => !self.own.has_temporary_tables,
             Access::Utility => self.scope.is_guarded(),
             Access::None | Access::Read | Access::Call => {
                 self.scope.is_guarded() && sql.unpreparable.is_some()
             }
         };
-        match writes.then(|| self.guard()).flatten() {
-            Some(error) => Err(error.into()),
-            None => Ok(()),
-        }
+        let refusal = writes
+            .then(|| self.scope.write_refusal(self.local.is_ordinary))
+            .flatten();
+        refusal.map_or(Ok(()), |error| Err(error.into()))
     }
+}
 
-    fn check_on_held(&mut self, sql: &Sql) -> Step {
-        if let Some(what) = sql.unpreparable.filter(|_| !self.options.commits_last) {
-            return Err(unsupported(&format!(
-                "PostgreSQL cannot prepare a transaction with {what}; start this database's proxy \
+/// Refuses what a held session cannot prepare, or cannot keep apart between its clients.
+fn check_on_held<L>(
+    sql: &Sql,
+    branch: &Branch<L>,
+    client: u64,
+    locks: &SessionLocks,
+    options: &Options,
+) -> Step {
+    if let Some(what) = sql.unpreparable.filter(|_| !options.commits_last) {
+        return Err(unsupported(&format!(
+            "PostgreSQL cannot prepare a transaction with {what}; start this database's proxy \
                  with --commit-last, or do it outside the global transaction"
-            ))
-            .into());
-        }
-        let Some(branch) = self.servers.branch() else {
-            return Ok(());
-        };
-        let is_used =
-            |name: &String| sql.effects.kept_tables.contains(name) || mentions(&sql.text, name);
-        let mut tables = branch.temporary_tables.iter();
-        if let Some((name, _)) = tables.find(|(name, owner)| **owner != self.id && is_used(name)) {
-            return Err(unsupported(&format!(
-                "another connection of this global transaction has a temporary table {name:?}, and \
+        ))
+        .into());
+    }
+    let is_used =
+        |name: &String| sql.effects.kept_tables.contains(name) || mentions(&sql.text, name);
+    let mut tables = branch.temporary_tables.iter();
+    if let Some((name, _)) = tables.find(|(name, owner)| **owner != client && is_used(name)) {
+        return Err(unsupported(&format!(
+            "another connection of this global transaction has a temporary table {name:?}, and \
                  the two share one session; use ON COMMIT DROP, or another name"
-            ))
-            .into());
-        }
-        if let Some(Cursor::Hold(name) | Cursor::Fetch(name) | Cursor::Close(Some(name))) =
-            &sql.cursor
-            && branch
-                .held_cursors
-                .get(name)
-                .is_some_and(|owner| *owner != self.id)
-        {
-            return Err(unsupported(&format!(
-                "the cursor {name:?} belongs to another connection of this global transaction, and \
+        ))
+        .into());
+    }
+    if let Some(Cursor::Hold(name) | Cursor::Fetch(name) | Cursor::Close(Some(name))) = &sql.cursor
+        && branch
+            .held_cursors
+            .get(name)
+            .is_some_and(|owner| *owner != client)
+    {
+        return Err(unsupported(&format!(
+            "the cursor {name:?} belongs to another connection of this global transaction, and \
                  the two share one session; use another name"
-            ))
-            .into());
-        }
-        if sql.effects.takes == Some(Advisory::LockSession) && sql.effects.releases.is_some() {
-            return Err(unsupported(
-                "this statement or its function takes and releases an advisory lock, which would be \
+        ))
+        .into());
+    }
+    if sql.effects.takes == Some(Advisory::LockSession) && sql.effects.releases.is_some() {
+        return Err(unsupported(
+            "this statement or its function takes and releases an advisory lock, which would be \
                  free before the global commit; use pg_advisory_xact_lock",
-            )
-            .into());
-        }
-        let own = self.locks.held.as_ref().map(|own| &own.token);
-        let is_foreign = |token: Arc<()>| !own.is_some_and(|own| Arc::ptr_eq(own, &token));
-        if sql.effects.takes.is_some() && branch.locker.upgrade().is_some_and(is_foreign) {
-            let message = "another connection of this global transaction holds an advisory lock, and \
+        )
+        .into());
+    }
+    let own = locks.held.as_ref().map(|own| &own.token);
+    let is_foreign = |token: Arc<()>| !own.is_some_and(|own| Arc::ptr_eq(own, &token));
+    if sql.effects.takes.is_some() && branch.locker.upgrade().is_some_and(is_foreign) {
+        let message = "another connection of this global transaction holds an advisory lock, and \
                            the two share one session, so they would not exclude each other; use \
                            pg_advisory_xact_lock, or take all locks on one connection";
-            return Err(ErrorResponse::new(codes::LOCK_NOT_AVAILABLE, message).into());
-        }
-        Ok(())
+        return Err(ErrorResponse::new(codes::LOCK_NOT_AVAILABLE, message).into());
     }
+    Ok(())
+}
 
-    /// Refuses a lock if the statements after it would miss what its last holder has committed.
-    /// Above READ COMMITTED, the held session's snapshot is older than the lock.
-    fn check_snapshot(&mut self, sql: &Sql) -> Step {
-        let (wanted, is_alone) = (self.isolation(), self.local.status == Status::Idle);
-        let Some(branch) = self.servers.branch() else {
-            return Ok(());
-        };
-        let level = branch.begun.map(|(_, level)| level).unwrap_or_default();
-        let is_safe = match sql.effects.takes {
-            _ if level == Isolation::ReadCommitted => true,
-            // The next local transaction gets a new snapshot.
-            Some(Advisory::LockSession) if is_alone => {
-                !branch.has_work && branch.held_cursors.is_empty()
-            }
-            // Without a global transaction, the snapshot would be older than the lock as well.
-            Some(_) => wanted == level,
-            None => sql.kind != Kind::Lock,
-        };
-        if is_safe {
-            return Ok(());
+/// Refuses a lock if the statements after it would miss what its last holder has committed.
+/// Above READ COMMITTED, the held session's snapshot is older than the lock.
+fn check_snapshot<L>(sql: &Sql, branch: &Branch<L>, wanted: Isolation, status: Status) -> Step {
+    let level = branch.level().unwrap_or_default();
+    let is_safe = match sql.effects.takes {
+        _ if level == Isolation::ReadCommitted => true,
+        // The next local transaction gets a new snapshot.
+        Some(Advisory::LockSession) if status == Status::Idle => {
+            !branch.has_work && branch.held_cursors.is_empty()
         }
-        Err(unsupported(&format!(
+        // Without a global transaction, the snapshot would be older than the lock as well.
+        Some(_) => wanted == level,
+        None => sql.kind != Kind::Lock,
+    };
+    if is_safe {
+        return Ok(());
+    }
+    Err(unsupported(&format!(
             "the global transaction runs at {} in this database, so the statements after this lock \
              would not see what its last holder has committed; take a session-level advisory lock \
              before the first write, or use READ COMMITTED throughout, without the proxy's --isolation",
             level.name()
         ))
         .into())
-    }
 }

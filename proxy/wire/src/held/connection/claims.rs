@@ -3,49 +3,16 @@
 use std::sync::{Arc, Weak};
 
 use super::{Connection, Step, suspend::Locks};
-use crate::{
-    held::{
-        Access, Claim, Host, Sql,
-        claim::{Lock, Spelling},
-        sql::mentions,
-    },
-    limits::MAX_CLAIMED_LOCKS,
-};
+use crate::held::{Claim, Host, Sql};
 
 impl<H: Host> Connection<'_, H> {
-    /// Notes the locks of a statement that is about to run on the held session.
-    pub(super) fn note_locks(&mut self, sql: &Sql, parameters: &[u8]) {
-        let local = &mut self.local;
-        if sql.effects.takes.is_some() {
-            let spelling = Spelling::of(&sql.text, parameters);
-            local.locks.push(Lock::Advisory(spelling));
-        }
-        let tables = sql.locking.iter().flat_map(|locking| &locking.tables);
-        for lock in tables.map(|(name, _)| Lock::Rows(name.clone())) {
-            if !local.locks.contains(&lock) {
-                local.locks.push(lock);
-            }
-        }
-        local.is_pinned |= local.locks.len() > MAX_CLAIMED_LOCKS;
-        local.locks.truncate(MAX_CLAIMED_LOCKS);
-        if sql.access > Access::Read && !local.may_have_written {
-            let catalog = self.host.catalog();
-            let may_write = |name: &String| {
-                catalog.volatile_functions.contains(name) && !name.contains("_advisory_")
-            };
-            let mut views = catalog.volatile_views.iter();
-            local.may_have_written = sql.is_write()
-                || sql.calls.iter().any(may_write)
-                || views.any(|view| mentions(&sql.text, view));
-        }
-    }
-
     /// Gives up the turn and returns true, if the local transaction has at most locked. Its locks
     /// stay in the held session.
     pub(super) async fn step_aside(&mut self) -> Step<bool> {
-        let (Some(xid), locks) = (self.servers.current.xid(), self.local.locks.clone()) else {
+        let Some(xid) = self.servers.current.xid() else {
             return Ok(false);
         };
+        let locks = self.local.locks.taken.clone();
         if locks.is_empty() {
             return self.suspend_with(Locks::Claimed).await;
         }
@@ -57,8 +24,8 @@ impl<H: Host> Connection<'_, H> {
         }
         let is_aside = self.suspend_with(Locks::Claimed).await?;
         if is_aside {
-            self.local.locks = locks;
-            self.local.claim = Some((xid, claim));
+            self.local.locks.taken = locks;
+            self.local.locks.claim = Some((xid, claim));
         }
         Ok(is_aside)
     }
@@ -76,7 +43,7 @@ impl<H: Host> Connection<'_, H> {
     }
 
     pub(super) fn excluding_claim(&mut self, sql: &Sql, parameters: &[u8]) -> Option<Weak<Claim>> {
-        let own = self.local.claim.as_ref().map(|(_, claim)| claim);
+        let own = self.local.locks.claim.as_ref().map(|(_, claim)| claim);
         let claims = self.servers.branch()?.claims.iter();
         let mut others = claims
             .filter_map(Weak::upgrade)

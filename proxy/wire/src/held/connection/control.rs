@@ -6,7 +6,7 @@ use super::{
     Connection, Place, Step,
     checks::unsupported,
     local::{Local, Status},
-    output::{Effect, Owner},
+    pipeline::{Effect, Owner},
 };
 use crate::{
     ErrorResponse, Scope, codes,
@@ -28,7 +28,7 @@ impl<H: Host> Connection<'_, H> {
             Kind::SetScope(scope) => return self.set_scope(*scope).await,
             Kind::SetReads { waits } => {
                 self.settle().await?;
-                self.local_reads_wait = *waits;
+                self.scope.local_reads_wait = *waits;
                 self.complete(sql, "SET");
                 return Ok(());
             }
@@ -83,7 +83,7 @@ impl<H: Host> Connection<'_, H> {
 
     /// Lets the current server run a control statement.
     fn forward(&mut self, sql: &Arc<Sql>) {
-        self.send_statement(
+        self.servers.send_statement(
             &sql.text,
             false,
             Owner::Client,
@@ -109,8 +109,7 @@ impl<H: Host> Connection<'_, H> {
     /// Handles `SET accede.xid`. An open local transaction moves only at its next statement.
     async fn set_scope(&mut self, scope: Scope) -> Step {
         self.settle().await?;
-        self.scope = scope.or(self.default_scope);
-        self.local_reads_wait = true;
+        self.scope.set(scope);
         let is_needed = |xid| {
             Some(xid) == scope.xid()
                 || self.servers.current == Place::Peer(xid)
@@ -159,7 +158,7 @@ impl<H: Host> Connection<'_, H> {
     }
 
     async fn end(&mut self, sql: &Arc<Sql>, commits: bool, chains: bool) -> Step {
-        let (status, modes) = (self.local.status, self.local.modes);
+        let Local { status, modes, .. } = self.local;
         if status == Status::Idle && chains {
             let message = "AND CHAIN can only be used in transaction blocks";
             return Err(ErrorResponse::new(codes::NO_ACTIVE_TRANSACTION, message).into());
@@ -190,7 +189,7 @@ impl<H: Host> Connection<'_, H> {
             modes,
             ..Local::default()
         };
-        self.portals.clear();
+        self.statements.portals.clear();
         if let Some(error) = refusal {
             return Err(error.into());
         }
@@ -200,7 +199,7 @@ impl<H: Host> Connection<'_, H> {
 
     /// Puts new modes into force, if the local transaction is already open on a held session.
     async fn set_modes(&mut self, modes: Modes) -> Step {
-        let before = self.local.modes.or(self.settings.default_modes());
+        let before = self.modes();
         let after = modes.or(before);
         let is_read_only = |modes: Modes| modes.is_read_only == Some(true);
         let needs_restart = after.isolation.unwrap_or_default()
@@ -213,7 +212,8 @@ impl<H: Host> Connection<'_, H> {
             return Err(ErrorResponse::new(codes::ACTIVE_TRANSACTION, message).into());
         }
         if self.servers.turn.is_some() && is_read_only(after) {
-            self.send_command("SET TRANSACTION READ ONLY", Effect::None);
+            self.servers
+                .send_command("SET TRANSACTION READ ONLY", Effect::None);
         }
         Ok(())
     }

@@ -1,47 +1,53 @@
 //! Waits for the client and for the current server.
 
-use bytes::{Buf as _, BytesMut};
+use bytes::BytesMut;
 
 use super::{
     Connection, Place, Step, Stop,
-    batch::{Phase, Pipeline},
+    batch::Phase,
     local::{Status, Turn},
-    output::{Effect, Owner, Sent},
+    pipeline::{Effect, Owner},
 };
 use crate::{
     ErrorResponse, codes,
     held::{Event, Host, Wait},
     limits,
-    message::{self, Header, frontend},
+    message::{self, frontend},
 };
 
 impl<H: Host> Connection<'_, H> {
     /// Does I/O until something happens. `awaits_client` means that the connection needs the
     /// client's next message, however long that is.
     pub(super) async fn exchange(&mut self, awaits_client: bool) -> Step {
-        let is_held = self.servers.branch().is_some();
-        let (local, server) = (&self.local, &mut self.servers.current().pipe);
+        let is_held = self.servers.is_held();
+        let is_busy = !self.servers.pipeline.unanswered.is_empty();
+        let local = &self.local;
+        let server = &mut self.servers.current().pipe;
         let is_short = |buffer: &BytesMut| buffer.len() < limits::BUFFERED_BYTES;
         let is_between_batches = awaits_client && self.batch.phase == Phase::Idle;
         let wait = Wait {
             // The limit for the client's output is higher, because a client may write all its
             // requests before it reads.
             reads_client: is_short(&server.output)
-                && self.client.output.len() < 4 * limits::BUFFERED_BYTES
-                && (awaits_client || is_short(&self.client.input)),
-            reads_server: is_short(&self.client.output),
+                && self.client.pipe.output.len() < 4 * limits::BUFFERED_BYTES
+                && (awaits_client || is_short(&self.client.pipe.input)),
+            reads_server: is_short(&self.client.pipe.output),
             is_held,
-            is_busy: !self.batch.unanswered.is_empty(),
+            is_busy,
             may_yield: is_between_batches
                 && is_held
                 && local.status == Status::Open
                 && local.turn == Turn::Uncontested,
-            has_locks: !local.locks.is_empty(),
+            has_locks: !local.locks.taken.is_empty(),
             is_idle: is_between_batches
                 && local.status == Status::Idle
-                && self.client.input.is_empty(),
+                && self.client.pipe.input.is_empty(),
         };
-        match self.host.exchange(&mut self.client, server, wait).await {
+        match self
+            .host
+            .exchange(&mut self.client.pipe, server, wait)
+            .await
+        {
             Event::Io => {}
             Event::Wanted => self.local.turn = Turn::Wanted,
             Event::LockTimeout => self.batch.has_lock_timeout = true,
@@ -58,17 +64,8 @@ impl<H: Host> Connection<'_, H> {
     /// Handles the messages that the current server has sent.
     pub(super) fn receive(&mut self) -> Step {
         loop {
-            let sent = self
-                .batch
-                .unanswered
-                .pop_front_if(|sent| matches!(sent.owner, Owner::Reply(_)));
-            if let Some(Sent {
-                owner: Owner::Reply(bytes),
-                ..
-            }) = sent
-            {
-                self.release_withheld();
-                self.client.output.extend_from_slice(&bytes);
+            if let Some(reply) = self.servers.pipeline.take_reply() {
+                self.client.tell_all(&reply);
                 continue;
             }
             let server = &mut self.servers.current().pipe;
@@ -108,10 +105,10 @@ impl<H: Host> Connection<'_, H> {
 
     /// Waits until the server has answered everything, or expects the data of a COPY.
     pub(super) async fn drain(&mut self) -> Step {
-        self.send_flush();
+        self.servers.send_flush();
         loop {
             self.receive()?;
-            if self.batch.unanswered.is_empty() || self.batch.is_copying {
+            if self.servers.pipeline.unanswered.is_empty() || self.servers.pipeline.is_copying {
                 return Ok(());
             }
             self.exchange(false).await?;
@@ -121,7 +118,7 @@ impl<H: Host> Connection<'_, H> {
     /// Like [`drain`](Self::drain), but relays a COPY to its end, and fails if the batch has.
     pub(super) async fn settle(&mut self) -> Step {
         self.drain().await?;
-        while self.batch.is_copying {
+        while self.servers.pipeline.is_copying {
             self.relay_copy().await?;
             self.drain().await?;
         }
@@ -133,31 +130,24 @@ impl<H: Host> Connection<'_, H> {
 
     /// Ends what the current server has got with a Sync, and settles it.
     pub(super) async fn sync(&mut self) -> Step {
-        if self.batch.needs_sync() {
-            self.send(frontend::SYNC, &[], Owner::Proxy, Effect::None);
+        if self.servers.pipeline.needs_sync() {
+            self.servers
+                .send(frontend::SYNC, &[], Owner::Proxy, Effect::None);
         }
         self.settle().await
     }
 
     /// Returns the client's next message, or `None` if something else has happened first.
     pub(super) async fn poll_client(&mut self) -> Step<Option<(u8, BytesMut)>> {
-        let dropped = self.refused_bytes.min(self.client.input.len());
-        self.client.input.advance(dropped);
-        self.refused_bytes -= dropped;
-        if let Some(header) = Header::read(&self.client.input)? {
-            header.check_from_client()?;
-            let is_text = matches!(header.tag, frontend::QUERY | frontend::PARSE);
-            if is_text && header.length > limits::MAX_STATEMENT_BYTES && self.scope.is_guarded() {
-                self.refused_bytes = header.size();
-                return Ok(Some((header.tag, BytesMut::new())));
-            }
+        if let Some(tag) = self.client.skip_long_statement(self.scope.is_guarded())? {
+            return Ok(Some((tag, BytesMut::new())));
         }
-        let is_behind = self.batch.unanswered.len() >= limits::MAX_UNANSWERED;
+        let is_behind = self.servers.pipeline.unanswered.len() >= limits::MAX_UNANSWERED;
         if is_behind {
-            self.send_flush();
-        } else if let Some(message) = message::take(&mut self.client.input)? {
+            self.servers.send_flush();
+        } else if let Some(message) = message::take(&mut self.client.pipe.input)? {
             return Ok(Some(message));
-        } else if self.client.is_gone {
+        } else if self.client.pipe.is_gone {
             return Err(Stop::Close(None));
         }
         let phase = self.batch.phase;
@@ -170,7 +160,7 @@ impl<H: Host> Connection<'_, H> {
     }
 
     async fn relay_copy(&mut self) -> Step {
-        while self.batch.is_copying {
+        while self.servers.pipeline.is_copying {
             match self.poll_client().await? {
                 // During a COPY the server ignores a Sync, and the client sends another afterwards.
                 None | Some((frontend::SYNC | frontend::FLUSH, _)) => {}
@@ -179,10 +169,7 @@ impl<H: Host> Connection<'_, H> {
                     body,
                 )) => {
                     message::write(&mut self.servers.current().pipe.output, tag, &[&body]);
-                    self.batch.is_copying = tag == frontend::COPY_DATA;
-                    if self.batch.needs_sync() {
-                        self.batch.pipeline = Pipeline::Buffering;
-                    }
+                    self.servers.pipeline.note_copy(tag);
                 }
                 Some((frontend::TERMINATE, _)) => return Err(Stop::Close(None)),
                 Some(_) => {

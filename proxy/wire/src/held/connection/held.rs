@@ -1,25 +1,17 @@
 //! Maps a local transaction to a savepoint on the held session.
 
-use std::sync::Arc;
-
 use accede_proto::Xid;
 
 use super::{
     Connection, Place, Step, Stop,
-    batch::{Phase, Pipeline},
+    batch::Phase,
     local::Status,
     messages::ignore_skip,
-    output::{Effect, NAME, Owner},
+    pipeline::{Effect, Owner},
 };
 use crate::{
     ErrorResponse, codes,
-    held::{
-        Access, Host, Isolation, Modes,
-        branch::RESET,
-        locks,
-        server::{Name, Parsed},
-        settings,
-    },
+    held::{Host, Isolation, Modes, branch::RESET, locks, settings},
     limits::SERVER_GRACE,
     message::{self, frontend},
 };
@@ -37,13 +29,10 @@ impl<H: Host> Connection<'_, H> {
     pub(super) fn open_on_held(&mut self, xid: Xid, mut turn: H::Turn) -> Step {
         let level = self.isolation().max(self.options.isolation);
         turn.check_level(level, self.options)?;
-        let (now, restarts) = (self.host.now(), turn.restarts_for(level, self.options));
-        let begins = restarts || turn.begun.is_none();
+        let restarts = turn.restarts_for(level, self.options);
+        let begins = restarts || turn.transaction.is_none();
         if begins {
-            turn.begun = Some((now, level));
-            turn.has_committed = false;
-            turn.has_rolled_back = false;
-            turn.server.settings = None;
+            turn.begin(self.host.now(), level);
         }
         let is_other_client = turn.server.client.replace(self.id) != Some(self.id);
         // A rollback to the savepoint restores the settings of whoever came before.
@@ -58,9 +47,10 @@ impl<H: Host> Connection<'_, H> {
         self.send_postponed();
         if restarts {
             if has_advisory_locks {
-                self.send_command(&locks::take_again(self.options, "lock"), Effect::None);
+                self.servers
+                    .send_command(&locks::take_again(self.options, "lock"), Effect::None);
             }
-            self.send_command("ROLLBACK", Effect::None);
+            self.servers.send_command("ROLLBACK", Effect::None);
         }
         if let Some(mark) = mark {
             let modes = Modes {
@@ -68,17 +58,17 @@ impl<H: Host> Connection<'_, H> {
                 // The server's default stays in force: platforms use it to fence a former primary.
                 is_read_only: None,
             };
-            self.send_command(&modes.begin(), Effect::None);
-            self.send_own(mark);
+            self.servers.send_command(&modes.begin(), Effect::None);
+            self.servers.send_own(mark);
             self.send_timeouts();
         }
-        self.send_command(SAVEPOINT, Effect::None);
+        self.servers.send_command(SAVEPOINT, Effect::None);
         if begins || is_other_client {
-            self.close_foreign_statements();
+            self.servers.close_foreign_statements(&self.statements);
         }
         if is_other_client && (restarts || !begins) {
             // Otherwise lastval() would return another connection's value.
-            self.send_command("DISCARD SEQUENCES", Effect::None);
+            self.servers.send_command("DISCARD SEQUENCES", Effect::None);
         }
         if !has_settings {
             self.send_settings(begins);
@@ -88,40 +78,19 @@ impl<H: Host> Connection<'_, H> {
         Ok(())
     }
 
-    /// Closes the prepared statements of other clients, and those that this one has closed.
-    fn close_foreign_statements(&mut self) {
-        let statements = self.servers.current().statements.iter();
-        let is_foreign = |(name, parsed): &(&Name, &Parsed)| match parsed {
-            Parsed::Client(found) => !self
-                .statements
-                .get(*name)
-                .is_some_and(|own| Arc::ptr_eq(own, found)),
-            Parsed::Command | Parsed::Evidence(_) => false,
-            Parsed::Unknown => ***name != *NAME,
-        };
-        let foreign: Vec<_> = statements
-            .filter(is_foreign)
-            .map(|(name, _)| name.clone())
-            .collect();
-        for name in foreign {
-            self.send_close(&name, &Owner::Proxy);
-        }
-    }
-
     /// Replaces the session's settings with the client's. That also ends an earlier SET LOCAL.
     fn send_settings(&mut self, is_clean: bool) {
         if !is_clean {
             for reset in RESET {
-                self.send_command(reset, Effect::None);
+                self.servers.send_command(reset, Effect::None);
             }
         }
         if !self.settings.values.is_empty() {
             // The values of most clients never change, so the statement is worth preparing.
-            let (sql, recurs) = (
-                settings::apply(&self.settings.values, false),
-                self.settings.names.is_empty(),
-            );
-            self.send_statement(sql.as_bytes(), recurs, Owner::Proxy, Effect::None);
+            let sql = settings::apply(&self.settings.values, false);
+            let recurs = self.settings.names.is_empty();
+            self.servers
+                .send_statement(sql.as_bytes(), recurs, Owner::Proxy, Effect::None);
         }
         let is_set = |name| self.settings.values.contains_key(name);
         if !is_clean || is_set(IDLE_TIMEOUT) || is_set(TRANSACTION_TIMEOUT) {
@@ -130,14 +99,9 @@ impl<H: Host> Connection<'_, H> {
     }
 
     fn restore_modes(&mut self) {
-        if self
-            .local
-            .modes
-            .or(self.settings.default_modes())
-            .is_read_only
-            == Some(true)
-        {
-            self.send_command("SET TRANSACTION READ ONLY", Effect::None);
+        if self.modes().is_read_only == Some(true) {
+            self.servers
+                .send_command("SET TRANSACTION READ ONLY", Effect::None);
         }
     }
 
@@ -147,10 +111,11 @@ impl<H: Host> Connection<'_, H> {
         if let Some(branch) = self.servers.branch() {
             let left = branch.deadline.saturating_duration_since(now) + SERVER_GRACE;
             if branch.server.major_version() >= 17 {
-                self.send_command(&format!("SET {TRANSACTION_TIMEOUT} = 0"), Effect::None);
+                self.servers
+                    .send_command(&format!("SET {TRANSACTION_TIMEOUT} = 0"), Effect::None);
             }
             // With SET, `pg_stat_statements` would get an entry for each value.
-            self.send_own(format!(
+            self.servers.send_own(format!(
                 "SELECT pg_catalog.set_config('{IDLE_TIMEOUT}', '{}', false)",
                 left.as_millis()
             ));
@@ -179,10 +144,10 @@ impl<H: Host> Connection<'_, H> {
     /// After an error, frees the held session at once unless the client could still roll back to a
     /// savepoint of its own.
     pub(super) async fn recover(&mut self) -> Step {
-        match self.local.savepoints.is_empty() {
-            true => self.roll_back_on_held().await,
-            false => Ok(()),
+        if self.local.savepoints.is_empty() {
+            self.roll_back_on_held().await?;
         }
+        Ok(())
     }
 
     /// Dooms the global transaction if the server's error calls for that. Returns whether it did.
@@ -219,11 +184,11 @@ impl<H: Host> Connection<'_, H> {
         let Some(turn) = &mut self.servers.turn else {
             return Ok(());
         };
-        turn.has_rolled_back = true;
+        turn.note_rollback();
         let phase = std::mem::replace(&mut self.batch.phase, Phase::Housekeeping);
         let error = self.batch.error.take();
-        self.send_command(ROLL_BACK, Effect::None);
-        self.send_command(RELEASE, Effect::None);
+        self.servers.send_command(ROLL_BACK, Effect::None);
+        self.servers.send_command(RELEASE, Effect::None);
         let synced = ignore_skip(self.sync().await);
         match self.batch.error.clone() {
             None if synced.is_ok() => self.release_turn(),
@@ -249,24 +214,19 @@ impl<H: Host> Connection<'_, H> {
             return Ok(());
         };
         if self.servers.current != place {
-            self.skip(self.batch.unanswered.len());
+            self.skip(self.servers.pipeline.unanswered.len());
             self.servers.current = place;
         }
         self.batch.phase = Phase::Housekeeping;
-        self.batch.withheld = None;
-        self.batch
-            .unanswered
-            .retain(|sent| !matches!(sent.owner, Owner::Reply(_)));
-        for sent in &mut self.batch.unanswered {
-            sent.owner = Owner::Proxy;
-        }
+        self.client.discard_withheld();
+        self.servers.pipeline.disown();
         loop {
-            if std::mem::take(&mut self.batch.is_copying) {
+            if std::mem::take(&mut self.servers.pipeline.is_copying) {
                 let output = &mut self.servers.current().pipe.output;
                 message::write(output, frontend::COPY_FAIL, &[b"the client has left\0"]);
             }
             self.drain().await?;
-            if !self.batch.is_copying {
+            if !self.servers.pipeline.is_copying {
                 break;
             }
         }
@@ -280,15 +240,15 @@ impl<H: Host> Connection<'_, H> {
             return;
         }
         // A client that has all its responses expects no error until its next message.
-        let is_expected = !self.batch.is_at_rest();
-        self.skip(self.batch.unanswered.len());
-        self.batch.pipeline = Pipeline::Synced;
+        let is_waiting = matches!(self.batch.phase, Phase::Idle | Phase::Receiving);
+        let is_expected = !is_waiting || !self.servers.pipeline.unanswered.is_empty();
+        self.skip(self.servers.pipeline.unanswered.len());
+        self.servers.pipeline.reset();
         // A block that has only read loses nothing, and may continue under another XID or none.
         let local = &self.local;
         let is_intact = !is_expected
             && local.status == Status::Open
-            && local.access <= Access::Read
-            && !local.has_changed_settings
+            && local.has_only_read()
             && self.isolation() == Isolation::ReadCommitted;
         if is_expected {
             self.report(error);

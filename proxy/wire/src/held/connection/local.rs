@@ -7,7 +7,13 @@ use accede_proto::Xid;
 use super::Place;
 use crate::{
     ErrorResponse,
-    held::{Access, Claim, Effects, Kind, Modes, Sql, claim::Lock, settings::Values},
+    held::{
+        Access, Catalog, Claim, Effects, Kind, Modes, Sql,
+        claim::{Lock, Spelling},
+        settings::Values,
+        sql::mentions,
+    },
+    limits::MAX_CLAIMED_LOCKS,
     loss::Writes,
     target::Targets,
 };
@@ -33,6 +39,51 @@ pub(super) enum Turn {
     Kept,
 }
 
+/// The settings that a local transaction has changed.
+#[derive(Debug, Default)]
+pub(super) struct LocalSettings {
+    /// A statement has changed any setting, perhaps one that is not listed here.
+    pub(super) is_changed: bool,
+    /// The settings that statements have changed for this transaction.
+    pub(super) local_names: BTreeSet<String>,
+    /// Their values, while the transaction is suspended.
+    pub(super) local_values: Values,
+    /// The settings that statements have changed for the session.
+    pub(super) session_names: BTreeSet<String>,
+    /// Their values on a held session, each with the number of savepoints at the time. They become
+    /// permanent at the commit.
+    pub(super) session_values: Vec<(usize, Values)>,
+}
+
+impl LocalSettings {
+    /// Takes the values for the session, of which the later ones win.
+    pub(super) fn take_session_values(&mut self) -> Values {
+        let changes = self.session_values.drain(..);
+        changes.flat_map(|(_, values)| values).collect()
+    }
+}
+
+/// What a local transaction has locked on a held session.
+#[derive(Debug, Default)]
+pub(super) struct LocalLocks {
+    pub(super) taken: Vec<Lock>,
+    /// Present once the transaction has stepped aside with locks, under this XID.
+    pub(super) claim: Option<(Xid, Arc<Claim>)>,
+    /// A statement may have written, which the server cannot tell from a row lock.
+    may_have_written: bool,
+}
+
+impl LocalLocks {
+    pub(super) fn has_rows(&self) -> bool {
+        self.taken.iter().any(|lock| matches!(lock, Lock::Rows(_)))
+    }
+
+    /// Whether the server could not show that the transaction has only locked its rows.
+    pub(super) fn may_hide_write(&self) -> bool {
+        self.has_rows() && self.may_have_written
+    }
+}
+
 #[derive(Debug, Default)]
 pub(super) struct Local {
     pub(super) status: Status,
@@ -44,27 +95,13 @@ pub(super) struct Local {
     pub(super) savepoints: Vec<Arc<Sql>>,
     /// The most that a statement has done.
     pub(super) access: Access,
-    /// What statements on a held session have set for the session, each with the number of
-    /// savepoints at the time. It becomes permanent at the commit.
-    pub(super) session_settings: Vec<(usize, Values)>,
-    /// The settings that statements have changed for this transaction.
-    pub(super) local_names: BTreeSet<String>,
-    /// The settings that statements have changed for the session.
-    pub(super) session_names: BTreeSet<String>,
     /// What the statements may have done, also through functions.
     pub(super) effects: Effects,
-    /// The values of the settings for this transaction, while the transaction is suspended.
-    pub(super) local_settings: Values,
-    pub(super) has_changed_settings: bool,
+    pub(super) settings: LocalSettings,
+    pub(super) locks: LocalLocks,
     /// The transaction has state that could not be restored after a suspension.
     pub(super) is_pinned: bool,
     pub(super) turn: Turn,
-    /// What the statements on a held session have locked.
-    pub(super) locks: Vec<Lock>,
-    /// Present once the transaction has stepped aside with locks, under this XID.
-    pub(super) claim: Option<(Xid, Arc<Claim>)>,
-    /// A statement on a held session may have written, which the server cannot tell from a row lock.
-    pub(super) may_have_written: bool,
     /// The tables to which the statements on a held session have written `now()`.
     pub(super) timed_tables: Targets,
     /// The transaction has done something that its commit keeps.
@@ -103,14 +140,16 @@ impl Local {
             Kind::Release(name) => {
                 let kept = self.savepoint(name).unwrap_or(self.savepoints.len());
                 self.savepoints.truncate(kept);
-                for (depth, _) in &mut self.session_settings {
+                for (depth, _) in &mut self.settings.session_values {
                     *depth = kept.min(*depth);
                 }
             }
             Kind::RollbackTo(name) => {
                 let index = self.savepoint(name).unwrap_or(self.savepoints.len());
                 self.savepoints.truncate(index + 1);
-                self.session_settings.retain(|(depth, _)| *depth <= index);
+                self.settings
+                    .session_values
+                    .retain(|(depth, _)| *depth <= index);
                 self.writes.note_recovery();
                 self.status = Status::Open;
             }
@@ -124,8 +163,35 @@ impl Local {
         self.savepoints.iter().rposition(is_named)
     }
 
-    pub(super) fn has_row_locks(&self) -> bool {
-        self.locks.iter().any(|lock| matches!(lock, Lock::Rows(_)))
+    /// Notes the locks of a statement that is about to run on the held session.
+    pub(super) fn note_locks(&mut self, sql: &Sql, parameters: &[u8], catalog: &Catalog) {
+        let locks = &mut self.locks;
+        if sql.effects.takes.is_some() {
+            let spelling = Spelling::of(&sql.text, parameters);
+            locks.taken.push(Lock::Advisory(spelling));
+        }
+        let tables = sql.locking.iter().flat_map(|locking| &locking.tables);
+        for lock in tables.map(|(name, _)| Lock::Rows(name.clone())) {
+            if !locks.taken.contains(&lock) {
+                locks.taken.push(lock);
+            }
+        }
+        self.is_pinned |= locks.taken.len() > MAX_CLAIMED_LOCKS;
+        locks.taken.truncate(MAX_CLAIMED_LOCKS);
+        if sql.access > Access::Read && !locks.may_have_written {
+            let may_write = |name: &String| {
+                catalog.volatile_functions.contains(name) && !name.contains("_advisory_")
+            };
+            let mut views = catalog.volatile_views.iter();
+            locks.may_have_written = sql.is_write()
+                || sql.calls.iter().any(may_write)
+                || views.any(|view| mentions(&sql.text, view));
+        }
+    }
+
+    /// Whether the transaction's statements have at most read, and have changed no setting.
+    pub(super) fn has_only_read(&self) -> bool {
+        self.access <= Access::Read && !self.settings.is_changed
     }
 
     /// Records an error, which aborts a transaction block.

@@ -1,6 +1,6 @@
 //! Applies the [rule for lost writes](crate::loss) to a connection. A peer applies it by itself.
 
-use super::{Connection, Place, local::Status, output::Owner};
+use super::{Connection, Place, local::Status, pipeline::Owner};
 use crate::{
     ErrorResponse,
     held::{Access, Host, Sql},
@@ -35,7 +35,12 @@ impl<H: Host> Connection<'_, H> {
             let failed = Failed::on_postgres(xid, error, self.batch.has_write);
             let is_final = self.local.status == Status::Idle;
             // Only the check of deferred constraints at a commit finds a duplicate for the proxy.
-            let owner = self.batch.unanswered.front().map(|sent| &sent.owner);
+            let owner = self
+                .servers
+                .pipeline
+                .unanswered
+                .front()
+                .map(|sent| &sent.owner);
             if failed.cause == Cause::Duplicate && matches!(owner, Some(Owner::Proxy)) {
                 self.local.writes.note_commit();
             }

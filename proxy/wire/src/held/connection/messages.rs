@@ -8,7 +8,9 @@ use super::{
     Batch, Connection, Place, Step, Stop,
     batch::Phase,
     local::{Local, Status, Turn},
-    output::{ALL_ROWS, Effect, NAME, NO_PARAMETERS, Owner},
+    pipeline::{Effect, Owner},
+    send::{ALL_ROWS, NAME, NO_PARAMETERS},
+    statements::Portal,
     work::Run,
 };
 use crate::{
@@ -24,15 +26,6 @@ use crate::{
     queue::ends_with_ready,
     session::{REFUSED, large_objects},
 };
-
-/// What a client's portal runs.
-#[derive(Clone, Debug)]
-pub(super) enum Portal {
-    /// A control statement, which no server has seen yet.
-    Control(Arc<Sql>),
-    /// Another statement, and the prepared statement that it was bound from.
-    Work(Run, Option<Arc<Prepared>>),
-}
 
 impl<H: Host> Connection<'_, H> {
     pub(super) async fn serve_batch(&mut self) -> Step {
@@ -54,7 +47,7 @@ impl<H: Host> Connection<'_, H> {
                 self.batch.error = None;
             }
             // After an error in the extended protocol, the server skips even a Query.
-            if matches!(tag, QUERY | FUNCTION_CALL) && self.batch.needs_sync() {
+            if matches!(tag, QUERY | FUNCTION_CALL) && self.servers.pipeline.needs_sync() {
                 ignore_skip(self.settle().await)?;
             }
             let is_skipped = self.batch.error.is_some() && tag != SYNC;
@@ -72,9 +65,7 @@ impl<H: Host> Connection<'_, H> {
     }
 
     async fn handle(&mut self, tag: u8, body: &[u8]) -> Step {
-        if self.refused_bytes > 0 {
-            return Err(limits::too_long(self.refused_bytes).into());
-        }
+        self.client.check_length()?;
         let (first, rest) = string(body);
         match (tag, first) {
             (QUERY, _) => self.query(body).await,
@@ -90,7 +81,7 @@ impl<H: Host> Connection<'_, H> {
             (FUNCTION_CALL, _) => self.call_function(body).await,
             (FLUSH, _) => {
                 self.settle().await?;
-                self.release_withheld();
+                self.client.release_withheld();
                 Ok(())
             }
             (SYNC, _) => Ok(()),
@@ -101,12 +92,13 @@ impl<H: Host> Connection<'_, H> {
     /// Fails the client's message, and with it the local transaction on its server.
     async fn refuse(&mut self, error: ErrorResponse) -> Step {
         self.settle().await?;
-        self.release_withheld();
+        self.client.release_withheld();
         match self.local.place {
             Some(place) => {
                 self.switch(place).await?;
                 let (owner, effect) = (Owner::Refusal(error), Effect::Names(NAME.into()));
-                self.send_parse((NAME, Parsed::Unknown), (REFUSED, NONE), owner, effect);
+                self.servers
+                    .send_parse((NAME, Parsed::Unknown), (REFUSED, NONE), owner, effect);
             }
             None => self.report(&error),
         }
@@ -139,25 +131,22 @@ impl<H: Host> Connection<'_, H> {
         let status = match self.local.status {
             Status::Idle => {
                 self.local = Local::default();
-                self.portals.clear();
+                self.statements.portals.clear();
                 b"I"
             }
             Status::Open => b"T",
             Status::Failed => b"E",
         };
         self.local.turn = Turn::Uncontested;
-        self.tell(backend::READY_FOR_QUERY, status);
-        let unanswered = std::mem::take(&mut self.batch.unanswered);
-        self.batch = Batch {
-            unanswered,
-            ..Batch::default()
-        };
+        self.client.tell(backend::READY_FOR_QUERY, status);
+        self.batch = Batch::default();
+        self.servers.pipeline.reset();
         Ok(())
     }
 
     /// Opens a transaction block for the rest of the batch, on the client's own session.
     pub(super) fn wrap(&mut self) {
-        self.send_own("BEGIN");
+        self.servers.send_own("BEGIN");
         self.local.is_wrapped = true;
     }
 
@@ -167,7 +156,7 @@ impl<H: Host> Connection<'_, H> {
             ignore_skip(self.sync().await)?;
         }
         if std::mem::take(&mut self.local.is_wrapped) {
-            self.send_own("COMMIT");
+            self.servers.send_own("COMMIT");
         }
         Ok(())
     }
@@ -175,8 +164,7 @@ impl<H: Host> Connection<'_, H> {
     async fn query(&mut self, body: &[u8]) -> Step {
         let text = Bytes::copy_from_slice(string(body).0);
         let parts = self.split(&text);
-        self.statements.remove(&b""[..]);
-        self.portals.remove(&b""[..]);
+        self.statements.forget_unnamed();
         let is_scope = |part: &Part| matches!(part.like.kind, Kind::SetScope(_));
         if parts.len() > 1 && parts.iter().any(is_scope) {
             let message =
@@ -203,11 +191,12 @@ impl<H: Host> Connection<'_, H> {
             if sql.kind == Kind::ShowState {
                 self.describe_control(&sql);
             }
-            match sql.kind.is_control() {
-                true => self.control(&sql).await?,
-                false => self.run_as_query(&sql, number == count).await?,
+            if sql.kind.is_control() {
+                self.control(&sql).await?;
+            } else {
+                self.run_as_query(&sql, number == count).await?;
             }
-            if self.batch.unanswered.len() >= limits::MAX_UNANSWERED {
+            if self.servers.pipeline.unanswered.len() >= limits::MAX_UNANSWERED {
                 self.settle().await?;
             }
         }
@@ -225,14 +214,15 @@ impl<H: Host> Connection<'_, H> {
         }
         drop(parts);
         self.servers.own.statements.remove(&b""[..]);
-        self.send(QUERY, &[body], Owner::Client, Effect::Runs(statements));
+        self.servers
+            .send(QUERY, &[body], Owner::Client, Effect::Runs(statements));
         self.settle().await
     }
 
     /// Whether a statement of plain traffic needs nothing from the proxy.
     fn is_only_relayed(&self, sql: &Sql) -> bool {
-        let is_guarded =
-            self.guard().is_some() && matches!(sql.access, Access::Call | Access::Write);
+        let is_guarded = self.scope.write_refusal(self.local.is_ordinary).is_some()
+            && matches!(sql.access, Access::Call | Access::Write);
         !is_guarded
             && self.waiting_query(sql).is_none()
             && !sql.kind.names_statement()
@@ -249,14 +239,16 @@ impl<H: Host> Connection<'_, H> {
             return Ok(());
         }
         let run = self.before_bind(sql, (NONE, NO_PARAMETERS), true).await?;
-        self.send_parse(
+        self.servers.send_parse(
             (b"", Parsed::Unknown),
             (&sql.text, NONE),
             Owner::Proxy,
             Effect::None,
         );
-        self.send(BIND, &[b"\0\0", NO_PARAMETERS], Owner::Proxy, Effect::None);
-        self.send(DESCRIBE, &[b"P\0"], Owner::Columns, Effect::None);
+        self.servers
+            .send(BIND, &[b"\0\0", NO_PARAMETERS], Owner::Proxy, Effect::None);
+        self.servers
+            .send(DESCRIBE, &[b"P\0"], Owner::Columns, Effect::None);
         // PostgreSQL sends the last tag of a Query only after its commit.
         self.run_portal(&run, &[b"\0", ALL_ROWS].concat(), is_last)
             .await
@@ -273,54 +265,36 @@ impl<H: Host> Connection<'_, H> {
                 ..Sql::default()
             }),
         };
-        if !name.is_empty() && self.statements.contains_key(name) {
-            let message = format!(
-                "prepared statement {:?} already exists",
-                String::from_utf8_lossy(name)
-            );
-            return Err(ErrorResponse::new(codes::DUPLICATE_STATEMENT, &message).into());
-        }
-        if self.statements.len() >= limits::MAX_NAMES {
-            let message = format!(
-                "this connection has {} prepared statements; close those that it no longer needs",
-                limits::MAX_NAMES
-            );
-            return Err(ErrorResponse::new(codes::PROGRAM_LIMIT_EXCEEDED, &message).into());
-        }
+        self.statements.check_new(name)?;
         self.batch.has_write |= sql.is_write();
         let prepared = Prepared::new(sql, Some(Bytes::copy_from_slice(types)));
         let is_control = prepared.sql.kind.is_control();
         if !is_control {
             self.enter(prepared.sql.access == Access::Read).await?;
         }
-        let before = self.statements.insert(name.into(), Arc::clone(&prepared));
+        let before = self.statements.replace(name, Some(Arc::clone(&prepared)));
         let effect = Effect::Replaces(name.into(), before);
         if is_control {
             self.reply(backend::PARSE_COMPLETE, &[], effect);
         } else {
             let parsed = Parsed::Client(prepared);
-            self.send_parse((name, parsed), (text, types), Owner::Client, effect);
+            self.servers
+                .send_parse((name, parsed), (text, types), Owner::Client, effect);
         }
         Ok(())
     }
 
-    /// The text of a prepared statement. The server will refuse a name that it does not know.
-    fn sql_of(&self, name: &[u8]) -> Arc<Sql> {
-        let prepared = self.statements.get(significant(name));
-        prepared
-            .map(|prepared| Arc::clone(&prepared.sql))
-            .unwrap_or_default()
-    }
-
     async fn bind(&mut self, portal: &[u8], body: &[u8]) -> Step {
         let (name, parameters) = string(string(body).1);
-        let sql = self.sql_of(name);
+        let sql = self.statements.sql_of(name);
         if sql.kind.is_control() {
             self.reply(backend::BIND_COMPLETE, &[], Effect::None);
-            self.portals.insert(portal.into(), Portal::Control(sql));
+            self.statements
+                .portals
+                .insert(portal.into(), Portal::Control(sql));
             return Ok(());
         }
-        let prepared = self.statements.get(significant(name)).cloned();
+        let prepared = self.statements.get(name).cloned();
         if let Some(prepared) = &prepared
             && portal.is_empty()
             && self.simple_read(&sql).is_some()
@@ -334,16 +308,18 @@ impl<H: Host> Connection<'_, H> {
         let run = self
             .before_bind(&sql, (types.unwrap_or(NONE), parameters), portal.is_empty())
             .await?;
-        self.ensure_prepared(name);
-        self.send(BIND, &[body], Owner::Client, Effect::None);
-        self.portals
+        self.servers.ensure_prepared(name, &self.statements);
+        self.servers
+            .send(BIND, &[body], Owner::Client, Effect::None);
+        self.statements
+            .portals
             .insert(portal.into(), Portal::Work(run, prepared));
         Ok(())
     }
 
     /// Goes to the server that has a portal, or that would have a cursor with its name.
     async fn find_portal(&mut self, name: &[u8]) -> Step<Option<Portal>> {
-        let portal = self.portals.get(name).cloned();
+        let portal = self.statements.portals.get(name).cloned();
         match portal {
             Some(Portal::Control(_)) => {}
             Some(Portal::Work(..)) if self.batch.is_aside && name.is_empty() => {}
@@ -363,31 +339,33 @@ impl<H: Host> Connection<'_, H> {
     async fn describe_portal(&mut self, name: &[u8], body: &[u8]) -> Step {
         match self.find_portal(name).await? {
             Some(Portal::Control(sql)) => self.describe_control(&sql),
-            Some(Portal::Work(_, Some(prepared))) => self.send(
+            Some(Portal::Work(_, Some(prepared))) => self.servers.send(
                 DESCRIBE,
                 &[body],
                 Owner::Client,
                 Effect::Describes(prepared),
             ),
-            _ => self.send(DESCRIBE, &[body], Owner::Client, Effect::None),
+            _ => self
+                .servers
+                .send(DESCRIBE, &[body], Owner::Client, Effect::None),
         }
         Ok(())
     }
 
     async fn describe_statement(&mut self, name: &[u8], body: &[u8]) -> Step {
-        let sql = self.sql_of(name);
+        let sql = self.statements.sql_of(name);
         if sql.kind.is_control() {
             self.reply(backend::PARAMETER_DESCRIPTION, NONE, Effect::None);
             self.describe_control(&sql);
         } else {
             self.enter(sql.access == Access::Read).await?;
-            self.ensure_prepared(name);
+            self.servers.ensure_prepared(name, &self.statements);
             let effect = self
                 .statements
                 .get(name)
                 .cloned()
                 .map_or(Effect::None, Effect::Describes);
-            self.send(DESCRIBE, &[body], Owner::Client, effect);
+            self.servers.send(DESCRIBE, &[body], Owner::Client, effect);
         }
         Ok(())
     }
@@ -395,15 +373,24 @@ impl<H: Host> Connection<'_, H> {
     fn close(&mut self, kind: u8, name: &[u8], body: &[u8]) {
         if kind == b'S' {
             let before = self.forget_statement(name);
-            self.send_close(name, &Owner::Proxy);
+            self.servers.send_close(name, &Owner::Proxy);
             return self.reply(
                 backend::CLOSE_COMPLETE,
                 &[],
                 Effect::Replaces(name.into(), before),
             );
         }
-        self.portals.remove(name);
-        self.send(CLOSE, &[body], Owner::Client, Effect::None);
+        self.statements.portals.remove(name);
+        self.servers
+            .send(CLOSE, &[body], Owner::Client, Effect::None);
+    }
+
+    /// Removes one of the client's prepared statements, and returns it.
+    pub(super) fn forget_statement(&mut self, name: &[u8]) -> Option<Arc<Prepared>> {
+        if self.servers.own.statements.contains_key(name) && self.servers.current != Place::Own {
+            self.own.closed.push(name.into());
+        }
+        self.statements.replace(name, None)
     }
 
     /// Relays a fast-path call, with which drivers read and write large objects.
@@ -414,7 +401,8 @@ impl<H: Host> Connection<'_, H> {
         self.enter(false).await?;
         debug_assert_eq!(self.servers.current, Place::Own);
         self.local.access = self.local.access.max(Access::Call);
-        self.send(FUNCTION_CALL, &[body], Owner::Client, Effect::None);
+        self.servers
+            .send(FUNCTION_CALL, &[body], Owner::Client, Effect::None);
         self.settle().await
     }
 }

@@ -7,11 +7,11 @@ use super::{
     checks::unknown_setting,
     control::aborted,
     local::Status,
-    output::{Effect, Owner},
+    pipeline::{Effect, Owner},
 };
 use crate::{
     ErrorResponse, codes,
-    held::{Entry, Host, Isolation, Server, settings},
+    held::{Entry, Host, Isolation, Modes, Server, settings},
     message::frontend::SYNC,
 };
 
@@ -44,7 +44,7 @@ impl<H: Host> Connection<'_, H> {
     /// Opens the local transaction on the server on which the client's next statement must run.
     /// `only_reads` says that the statement could run on any server that shows the same rows.
     pub(super) async fn enter(&mut self, only_reads: bool) -> Step {
-        let xid = self.scope.xid().filter(|xid| self.committed != Some(*xid));
+        let xid = self.scope.open_xid();
         match self.local.place {
             Some(place) if place.xid() == xid => Ok(()),
             None if self.batch.is_aside && only_reads => Ok(()),
@@ -54,7 +54,7 @@ impl<H: Host> Connection<'_, H> {
     }
 
     async fn move_to(&mut self, xid: Option<Xid>, only_reads: bool) -> Step {
-        if self.batch.needs_sync() {
+        if self.servers.pipeline.needs_sync() {
             self.settle().await?;
         }
         if self.local.status == Status::Failed {
@@ -63,7 +63,7 @@ impl<H: Host> Connection<'_, H> {
         if let Some(error) = &self.local.lost {
             return Err(error.clone().into());
         }
-        if matches!(self.local.claim, Some((claimed, _)) if Some(claimed) != xid) {
+        if matches!(self.local.locks.claim, Some((claimed, _)) if Some(claimed) != xid) {
             return Err(cannot_move().into());
         }
         if self.local.place.is_some_and(|place| place != Place::Own) {
@@ -95,7 +95,7 @@ impl<H: Host> Connection<'_, H> {
                 Entry::Peer(peer) => self.servers.peer = Some((xid, peer)),
                 Entry::Aside => return self.read_aside().await,
                 Entry::Committed => {
-                    self.committed = Some(xid);
+                    self.scope.committed = Some(xid);
                     return match self.local.place {
                         Some(_) => Ok(()),
                         None => self.open_on(Place::Own).await,
@@ -111,8 +111,8 @@ impl<H: Host> Connection<'_, H> {
     fn may_read_aside(&self) -> bool {
         self.local.place.is_none()
             && !self.settings.is_stale
-            && self.local.session_settings.is_empty()
-            && self.local.local_settings.is_empty()
+            && self.local.settings.session_values.is_empty()
+            && self.local.settings.local_values.is_empty()
             && self.isolation().max(self.options.isolation) == Isolation::ReadCommitted
     }
 
@@ -120,17 +120,17 @@ impl<H: Host> Connection<'_, H> {
         self.catch_up().await?;
         self.batch.is_aside = true;
         // A view can call a function that writes.
-        self.send_own(READ_ONLY);
+        self.servers.send_own(READ_ONLY);
         Ok(())
     }
 
-    /// The level that the client wants for its local transaction.
+    /// The modes that the client wants for its local transaction.
+    pub(super) fn modes(&self) -> Modes {
+        self.local.modes.or(self.settings.default_modes())
+    }
+
     pub(super) fn isolation(&self) -> Isolation {
-        self.local
-            .modes
-            .or(self.settings.default_modes())
-            .isolation
-            .unwrap_or_default()
+        self.modes().isolation.unwrap_or_default()
     }
 
     /// Suspends the local transaction, because its next statement belongs elsewhere.
@@ -144,7 +144,7 @@ impl<H: Host> Connection<'_, H> {
     async fn leave_own(&mut self) -> Step {
         self.leave().await?;
         self.sync().await?;
-        self.has_been_away = true;
+        self.own.needs_catch_up = true;
         self.check_temporary_tables().await?;
         self.read_settings().await
     }
@@ -152,10 +152,10 @@ impl<H: Host> Connection<'_, H> {
     /// Refuses to leave the client's own session while a temporary table there hides another
     /// table. Elsewhere, its name would silently mean that one.
     async fn check_temporary_tables(&mut self) -> Step {
-        if !self.has_temporary_tables {
+        if !self.own.has_temporary_tables {
             return Ok(());
         }
-        self.send_own(
+        self.servers.send_own(
             "SELECT count(*), min(t.relname) FILTER (WHERE EXISTS (SELECT FROM pg_catalog.pg_class c \
                WHERE c.relname = t.relname AND c.relpersistence <> 't')) \
              FROM pg_catalog.pg_class t \
@@ -163,7 +163,7 @@ impl<H: Host> Connection<'_, H> {
         );
         self.sync().await?;
         if let [count, name] = &self.batch.row[..] {
-            self.has_temporary_tables = count != "0";
+            self.own.has_temporary_tables = count != "0";
             if !name.is_empty() {
                 let message = format!(
                     "this connection's temporary table {name:?} hides a permanent one, and a held \
@@ -177,7 +177,7 @@ impl<H: Host> Connection<'_, H> {
 
     /// Returns from a peer to the client's own session, between two local transactions.
     pub(super) async fn leave_peer(&mut self) -> Step {
-        if !matches!(self.servers.current, Place::Peer(_)) {
+        if !self.servers.is_peer() {
             return Ok(());
         }
         // The settings may have changed although a statement has failed.
@@ -234,12 +234,12 @@ impl<H: Host> Connection<'_, H> {
     /// Runs a statement about the session. A peer runs it even if the global transaction has ended.
     async fn without_xid(&mut self, sql: &str) -> Step {
         let Some(xid) = self.servers.current.xid() else {
-            self.send_own(sql);
+            self.servers.send_own(sql);
             return self.sync().await;
         };
-        self.send_own("SET accede.xid = 'closed'");
-        self.send_own(sql);
-        self.send_own(format!("SET accede.xid = '{xid}'"));
+        self.servers.send_own("SET accede.xid = 'closed'");
+        self.servers.send_own(sql);
+        self.servers.send_own(format!("SET accede.xid = '{xid}'"));
         // After an error, the peer is left without the XID.
         self.sync().await.map_err(|stop| match stop {
             Stop::Skip => {
@@ -259,20 +259,21 @@ impl<H: Host> Connection<'_, H> {
             self.servers.current().settings = version;
         }
         if self.servers.current != Place::Own
-            || !std::mem::take(&mut self.has_been_away)
-            || self.batch.needs_sync()
+            || !std::mem::take(&mut self.own.needs_catch_up)
+            || self.servers.pipeline.needs_sync()
         {
             return Ok(());
         }
-        for name in std::mem::take(&mut self.closed) {
-            self.send_close(&name, &Owner::Nobody);
+        for name in std::mem::take(&mut self.own.closed) {
+            self.servers.send_close(&name, &Owner::Nobody);
         }
         // Otherwise lastval() would return a value from before the global transaction.
-        if std::mem::take(&mut self.has_own_sequences) {
-            self.send_statement(b"DISCARD SEQUENCES", false, Owner::Nobody, Effect::None);
+        if std::mem::take(&mut self.own.has_used_sequences) {
+            self.servers
+                .send_statement(b"DISCARD SEQUENCES", false, Owner::Nobody, Effect::None);
         }
-        if self.batch.needs_sync() {
-            self.send(SYNC, &[], Owner::Nobody, Effect::None);
+        if self.servers.pipeline.needs_sync() {
+            self.servers.send(SYNC, &[], Owner::Nobody, Effect::None);
         }
         Ok(())
     }
@@ -283,7 +284,8 @@ impl<H: Host> Connection<'_, H> {
         self.catch_up().await?;
         self.local.place = Some(place);
         if self.local.status == Status::Open {
-            self.send_command(&self.local.modes.begin(), Effect::Resumes);
+            self.servers
+                .send_command(&self.local.modes.begin(), Effect::Resumes);
         }
         self.restore_local();
         Ok(())

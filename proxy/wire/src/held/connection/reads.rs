@@ -1,15 +1,24 @@
-//! Makes a read wait for the undecided writers of its rows, with the SQL of [`probe`].
+//! Makes a read wait for the undecided writers of its rows, with the SQL of [`probe`]. The
+//! decisions on the way are in [`plan`].
 
+mod plan;
+#[cfg(test)]
+mod tests;
+
+pub(super) use self::plan::Situation;
+use self::plan::{Guard, Next, WaitPlace};
 use super::{
-    Connection, Place, Step,
-    local::{Local, Status},
-    output::{ALL_ROWS, Effect, NAME, Owner},
+    Connection, Step,
+    batch::Check,
+    local::Local,
+    pipeline::{Effect, Owner},
     place::READ_ONLY,
+    send::{ALL_ROWS, NAME},
 };
 use crate::{
     Scope,
     doubt::NONE,
-    held::{Access, Host, Isolation, Modes, Query, Sql, Undecided, probe, server::Parsed},
+    held::{Host, Isolation, Modes, Query, Sql, Undecided, probe, server::Parsed},
     message::{self, frontend::*},
 };
 
@@ -36,24 +45,32 @@ pub(super) enum Probing {
     Reads,
     /// It keeps its row locks.
     Locks,
+    /// The same, and the proxy has added NOWAIT to it.
+    LocksNowait,
 }
 
 impl<H: Host> Connection<'_, H> {
     /// The statement's query, if it may have to wait.
     pub(super) fn waiting_query<'s>(&self, sql: &'s Sql) -> Option<&'s Query> {
-        let may_write = match self.scope {
-            Scope::Global(xid) => self.committed != Some(xid),
-            Scope::Local => self.local_reads_wait,
-            Scope::Plain | Scope::Closed => false,
-        };
-        sql.query.as_ref().filter(|_| may_write)
+        sql.query.as_ref().filter(|_| self.scope.reads_wait())
+    }
+
+    pub(super) fn situation(&mut self) -> Situation<'_> {
+        Situation {
+            held_level: self.servers.held_level(),
+            local: &self.local,
+            modes: self.modes(),
+            server: self.servers.current,
+            is_aside: self.batch.is_aside,
+            has_portals: !self.statements.portals.is_empty(),
+        }
     }
 
     /// Returns once the transactions that had written the read's rows before it have ended.
     pub(super) async fn await_writers(&mut self, query: &Query, read: Read<'_>) -> Step {
         let began = self.host.now();
         self.enter(read.only_reads).await?;
-        if matches!(self.servers.current, Place::Peer(_)) {
+        if self.servers.is_peer() {
             return Ok(());
         }
         let deadline = self.host.now() + self.options.lock_wait;
@@ -62,10 +79,7 @@ impl<H: Host> Connection<'_, H> {
         writers.retain(|xid| Some(*xid) != self.scope.xid());
         while !writers.is_empty() {
             self.settle().await?;
-            // An old snapshot would not show the new row, but it makes a write to that row fail.
-            let level = self.servers.branch().and_then(|branch| branch.begun);
-            let level = level.map_or(self.isolation(), |(_, level)| level);
-            if level > Isolation::ReadCommitted || self.local.status == Status::Failed {
+            if self.situation().next() == Next::Run {
                 break;
             }
             self.enter(read.only_reads).await?;
@@ -74,7 +88,7 @@ impl<H: Host> Connection<'_, H> {
                 break;
             }
             let left = deadline.saturating_duration_since(self.host.now());
-            let limit = (left, self.scope == Scope::Local);
+            let limit = (left, self.scope.current == Scope::Local);
             self.wait(&probe::wait(&rows, &writers, limit, self.options))
                 .await?;
             // After a writer has ended, the read may find other rows. Newer writers are left out,
@@ -87,7 +101,7 @@ impl<H: Host> Connection<'_, H> {
             writers = remaining;
         }
         if self.batch.is_aside {
-            self.send_own(READ_ONLY);
+            self.servers.send_own(READ_ONLY);
         }
         Ok(())
     }
@@ -98,10 +112,11 @@ impl<H: Host> Connection<'_, H> {
         read: Read<'_>,
         undecided: &Undecided,
     ) -> Step<String> {
-        let (catalog, mut rows) = (self.host.catalog(), Vec::new());
+        let catalog = self.host.catalog();
+        let mut rows = Vec::new();
         for select in &query.selects {
             for probe in query.probes(select, read.sql, undecided, &catalog) {
-                if let Some(found) = self.run_probe(&probe, read, Probing::Reads).await? {
+                if let Check::Found(found) = self.run_probe(&probe, read, Probing::Reads).await? {
                     rows.extend((!found.is_empty()).then_some(found));
                     break;
                 }
@@ -110,105 +125,86 @@ impl<H: Host> Connection<'_, H> {
         Ok(rows.join(" "))
     }
 
-    /// Whether the client's own session runs the batch in an implicit transaction.
-    pub(super) fn is_outside_block(&self) -> bool {
-        let local = &self.local;
-        self.servers.current == Place::Own && local.status == Status::Idle && !local.is_wrapped
-    }
-
-    pub(super) fn has_run_in_transaction(&self) -> bool {
-        let local = &self.local;
-        local.access > Access::None || local.has_changed_settings || !self.portals.is_empty()
-    }
-
-    /// Sets a savepoint if a probe's error or its Sync would affect the client's other statements.
-    /// Returns whether it did.
+    /// Keeps a probe from affecting the client's other statements. Returns whether it has set a
+    /// savepoint.
     pub(super) fn guard_probe(&mut self) -> bool {
-        let (is_outside_block, has_run) = (self.is_outside_block(), self.has_run_in_transaction());
-        // Outside a block, the Sync would commit the batch's earlier statements.
-        let needs_savepoint = !self.batch.is_aside && (has_run || !is_outside_block);
-        if needs_savepoint {
-            if is_outside_block {
-                self.wrap();
-            }
-            self.send_command(SAVE_PROBE, Effect::None);
+        let guard = self.situation().guard();
+        if guard == Guard::BlockAndSavepoint {
+            self.wrap();
         }
-        needs_savepoint
+        if guard != Guard::None {
+            self.servers.send_command(SAVE_PROBE, Effect::None);
+        }
+        guard != Guard::None
     }
 
-    /// Runs a probe with a statement's parameters. Returns `None` if the server rejects it.
+    /// Runs a probe with a statement's parameters. Unless the result is [`Check::Found`] or
+    /// [`Check::Locked`], the server has rejected it.
     pub(super) async fn run_probe(
         &mut self,
         probe: &[u8],
         read: Read<'_>,
         probing: Probing,
-    ) -> Step<Option<String>> {
+    ) -> Step<Check> {
         let has_savepoint = self.guard_probe();
-        self.batch.probed = None;
+        self.batch.check = Check::Probe {
+            has_nowait: probing == Probing::LocksNowait,
+        };
         if probing == Probing::Reads {
-            self.send_command(READ_ONLY, Effect::None);
+            self.servers.send_command(READ_ONLY, Effect::None);
         }
-        self.send_parse(
+        self.servers.send_parse(
             (NAME, Parsed::Unknown),
             (probe, read.types),
             Owner::Probe,
             Effect::None,
         );
         let values = message::parameter_values(read.parameters).unwrap_or_default();
-        self.send(CLOSE, &[b"P", NAME, b"\0"], Owner::Probe, Effect::None);
-        self.send(
+        self.servers
+            .send(CLOSE, &[b"P", NAME, b"\0"], Owner::Probe, Effect::None);
+        self.servers.send(
             BIND,
             &[NAME, b"\0", NAME, b"\0", values, NONE],
             Owner::Probe,
             Effect::None,
         );
-        self.send(
+        self.servers.send(
             EXECUTE,
             &[NAME, b"\0", ALL_ROWS],
             Owner::Probe,
             Effect::None,
         );
-        self.send(SYNC, &[], Owner::Nobody, Effect::None);
+        self.servers.send(SYNC, &[], Owner::Nobody, Effect::None);
         self.settle().await?;
+        let result = std::mem::take(&mut self.batch.check);
         if has_savepoint {
-            if probing == Probing::Reads || self.batch.probed.is_none() {
-                self.send_command(ROLL_BACK_PROBE, Effect::None);
+            if probing == Probing::Reads || !matches!(result, Check::Found(_)) {
+                self.servers.send_command(ROLL_BACK_PROBE, Effect::None);
             }
-            self.send_command(RELEASE_PROBE, Effect::None);
+            self.servers.send_command(RELEASE_PROBE, Effect::None);
         }
-        Ok(self.batch.probed.take())
+        Ok(result)
     }
 
-    /// Runs the statement that waits, outside the local transaction if that has only read. A
-    /// read-only one could not lock, and another would from then on look as if it had written.
+    /// Runs the statement that waits.
     async fn wait(&mut self, statement: &str) -> Step {
-        let local = &self.local;
-        let is_read_only = local.modes.or(self.settings.default_modes()).is_read_only == Some(true);
-        // On its own session, a transaction would begin again with another clock and other modes.
-        let is_simple = local.access <= Access::Read
-            && !local.has_changed_settings
-            && !local.effects.reads_start_time;
-        let is_suitable = is_read_only
-            || is_simple
-            || self.servers.turn.is_some() && local.access < Access::Write;
-        let steps_out = local.status == Status::Open && !self.batch.is_aside && is_suitable;
-        if !steps_out || !self.suspend().await? {
-            self.send_own(statement);
+        if self.situation().wait_place() == WaitPlace::Inside || !self.suspend().await? {
+            self.servers.send_own(statement);
             return self.settle().await;
         }
-        let interlude = Local {
+        let mut interlude = Local {
             modes: Modes {
                 isolation: Some(Isolation::ReadCommitted),
                 is_read_only: Some(false),
             },
-            // Row-level security may depend on them.
-            local_settings: self.local.local_settings.clone(),
             ..Local::default()
         };
+        // Row-level security may depend on them.
+        interlude.settings.local_values = self.local.settings.local_values.clone();
         let suspended = std::mem::replace(&mut self.local, interlude);
         let mut waited = self.enter(false).await;
         if waited.is_ok() {
-            self.send_own(statement);
+            self.servers.send_own(statement);
             waited = self.sync().await;
         }
         let left = self.roll_back_on_held().await;

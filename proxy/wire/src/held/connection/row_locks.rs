@@ -5,7 +5,7 @@
 
 use super::{
     Connection, Step,
-    batch::Nowait,
+    batch::Check,
     checks::unsupported,
     reads::{Probing, Read},
 };
@@ -21,9 +21,9 @@ const FAIL: &str = "DO $$ BEGIN RAISE serialization_failure USING MESSAGE = \
 
 impl<H: Host> Connection<'_, H> {
     pub(super) fn locks_with_old_snapshot(&mut self, sql: &Sql) -> bool {
-        let level = self.servers.branch().and_then(|branch| branch.begun);
+        let level = self.servers.held_level();
         sql.effects.locks_rows
-            && level.is_some_and(|(_, level)| level > Isolation::ReadCommitted)
+            && level.is_some_and(|level| level > Isolation::ReadCommitted)
             && self.isolation() == Isolation::ReadCommitted
     }
 
@@ -32,14 +32,15 @@ impl<H: Host> Connection<'_, H> {
     pub(super) async fn check_lockers(&mut self, read: Read<'_>) -> Step {
         match self.has_had_other_locker(read).await? {
             Some(true) => {
-                self.send_own(FAIL);
+                self.servers.send_own(FAIL);
                 self.settle().await
             }
             Some(false) => Ok(()),
             None if self.options.has_all_checks => {
-                let message = match self.options.has_level {
-                    true => UNCHECKED.to_owned(),
-                    false => format!("{UNCHECKED} (ACCEDE_CHECKS=warn allows this)"),
+                let message = if self.options.has_level {
+                    UNCHECKED.to_owned()
+                } else {
+                    format!("{UNCHECKED} (ACCEDE_CHECKS=warn allows this)")
                 };
                 Err(unsupported(&message).into())
             }
@@ -52,23 +53,26 @@ impl<H: Host> Connection<'_, H> {
 
     /// Returns `None` if the proxy cannot tell, as for a lock in a function or through a view.
     async fn has_had_other_locker(&mut self, read: Read<'_>) -> Step<Option<bool>> {
-        let (sql, catalog) = (read.sql, self.host.catalog());
+        let sql = read.sql;
+        let catalog = self.host.catalog();
         let locking = sql.locking.as_ref();
         let Some(locking) = locking.filter(|_| catalog.may_repeat(sql, &sql.text)) else {
             return Ok(None);
         };
         self.settle().await?;
         // After a local rollback, the locker that has rolled back may be this session itself.
-        let branch = self.servers.branch();
-        let counts_rollbacks = branch.is_some_and(|branch| !branch.has_rolled_back);
+        let transaction = self.servers.branch().and_then(|branch| branch.transaction);
+        let counts_rollbacks = transaction.is_some_and(|it| !it.has_rolled_back);
         // The probe must not wait, because it would not see who held the lock meanwhile.
-        if locking.nowait_at.is_some() {
-            self.batch.nowait = Nowait::Added;
-        }
+        let probing = match locking.nowait_at {
+            Some(_) => Probing::LocksNowait,
+            None => Probing::Locks,
+        };
         let probe = locking.probe(sql, true, counts_rollbacks);
-        let count = self.run_probe(&probe, read, Probing::Locks).await?;
-        if std::mem::take(&mut self.batch.nowait) != Nowait::Refused {
-            return Ok(count.map(|count| count != "0"));
+        match self.run_probe(&probe, read, probing).await? {
+            Check::Found(count) => return Ok(Some(count != "0")),
+            Check::Locked => {}
+            _ => return Ok(None),
         }
         // A retry would fail again for as long as the holder has the lock.
         let waiting = locking.probe(sql, false, counts_rollbacks);

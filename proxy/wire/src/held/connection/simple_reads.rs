@@ -1,26 +1,24 @@
 //! Answers a simple read in one round trip, if its [evidence](crate::held::evidence) shows that it need
 //! not wait.
 
-use std::{
-    hash::{DefaultHasher, Hash as _, Hasher as _},
-    sync::Arc,
-    time::Instant,
-};
+use std::{sync::Arc, time::Instant};
 
 use bytes::{Buf as _, BytesMut};
 
 use super::{
-    Connection, Place, Step,
+    Connection, Step,
+    batch::Check,
     local::Status,
-    output::{ALL_ROWS, Effect, NAME, NO_PARAMETERS, Owner},
+    pipeline::{Effect, Owner},
     reads::{RELEASE_PROBE, ROLL_BACK_PROBE},
+    send::{ALL_ROWS, NAME, NO_PARAMETERS},
 };
 use crate::{
     doubt::NONE,
     held::{
         Access, Ended, Host, Select, Simple, Sql,
         evidence::{self, Verdict, Withheld},
-        server::{Parsed, Prepared},
+        server::{Name, Parsed, Prepared, hashed_name},
     },
     limits::{MAX_EVIDENCE_ROWS, MAX_SIMPLE_READS},
     message::{backend, frontend::*, string},
@@ -89,12 +87,13 @@ impl<H: Host> Connection<'_, H> {
         let Some((result, tag)) = self.read_with_evidence(request).await? else {
             return Ok(false);
         };
-        self.tell(backend::ROW_DESCRIPTION, &result.description);
-        self.client.output.extend_from_slice(&result.rows);
+        self.client
+            .tell(backend::ROW_DESCRIPTION, &result.description);
+        self.client.tell_all(&result.rows);
         if is_last {
-            self.batch.withheld = Some(tag);
+            self.client.withhold(tag);
         } else {
-            self.tell(backend::COMMAND_COMPLETE, &tag);
+            self.client.tell(backend::COMMAND_COMPLETE, &tag);
         }
         Ok(true)
     }
@@ -106,7 +105,7 @@ impl<H: Host> Connection<'_, H> {
         (name, prepared): (&[u8], &Arc<Prepared>),
         parameters: &[u8],
     ) -> Step<bool> {
-        let input = &self.client.input[..];
+        let input = &self.client.pipe.input[..];
         let described = input.strip_prefix(DESCRIBE_PORTAL);
         let Some(rest) = described.unwrap_or(input).strip_prefix(EXECUTE_PORTAL) else {
             return Ok(false);
@@ -114,7 +113,8 @@ impl<H: Host> Connection<'_, H> {
         let closed = rest.strip_prefix(CLOSE_PORTAL);
         let rest = closed.unwrap_or(rest);
         let length = input.len() - rest.len();
-        let (is_described, is_closed) = (described.is_some(), closed.is_some());
+        let is_described = described.is_some();
+        let is_closed = closed.is_some();
         let request = Request {
             sql: &prepared.sql,
             prepared: Some((name, prepared)),
@@ -124,16 +124,17 @@ impl<H: Host> Connection<'_, H> {
         let Some((result, tag)) = self.read_with_evidence(request).await? else {
             return Ok(false);
         };
-        self.client.input.advance(length);
-        self.portals.remove(&b""[..]);
-        self.tell(backend::BIND_COMPLETE, &[]);
+        self.client.pipe.input.advance(length);
+        self.statements.portals.remove(&b""[..]);
+        self.client.tell(backend::BIND_COMPLETE, &[]);
         if is_described {
-            self.tell(backend::ROW_DESCRIPTION, &result.description);
+            self.client
+                .tell(backend::ROW_DESCRIPTION, &result.description);
         }
-        self.client.output.extend_from_slice(&result.rows);
-        self.tell(backend::COMMAND_COMPLETE, &tag);
+        self.client.tell_all(&result.rows);
+        self.client.tell(backend::COMMAND_COMPLETE, &tag);
         if is_closed {
-            self.tell(backend::CLOSE_COMPLETE, &[]);
+            self.client.tell(backend::CLOSE_COMPLETE, &[]);
         }
         Ok(true)
     }
@@ -153,17 +154,19 @@ impl<H: Host> Connection<'_, H> {
         let column = simple.column(select, &sql.text);
         let (before, after) = sql.text.split_at(select.columns.end);
         let added_characters = String::from_utf8_lossy(&column).chars().count();
-        self.batch.evidence = Some(Withheld::new(ended, added_characters));
+        self.batch.check = Check::Evidence(Withheld::new(ended, added_characters));
         let has_savepoint = self.guard_probe();
         let name = self.prepare_with_evidence(request, &[before, &column, after].concat());
         self.send_with_evidence(&name, &parameters, has_savepoint);
         let began = self.host.now();
         let settled = self.settle().await;
-        let mut result = self.batch.evidence.take().expect("it was set above");
+        let Check::Evidence(mut result) = std::mem::take(&mut self.batch.check) else {
+            unreachable!("no other check runs meanwhile");
+        };
         if result.tag.is_none() {
             // A change to a table can outdate the prepared statement.
             let statements = &mut self.servers.current().statements;
-            statements.insert(name.into(), Parsed::Unknown);
+            statements.insert(name, Parsed::Unknown);
             result.verdict = Verdict::Unsuitable;
         }
         self.note_verdict(simple, result.verdict, began);
@@ -171,8 +174,8 @@ impl<H: Host> Connection<'_, H> {
 
         let tag = result.tag.take();
         if tag.is_none() && has_savepoint {
-            self.send_command(ROLL_BACK_PROBE, Effect::None);
-            self.send_command(RELEASE_PROBE, Effect::None);
+            self.servers.send_command(ROLL_BACK_PROBE, Effect::None);
+            self.servers.send_command(RELEASE_PROBE, Effect::None);
         }
         let is_as_prepared = |(_, prepared): (_, &Arc<Prepared>)| {
             // If a table has changed, the client's own statement fails as it should.
@@ -183,7 +186,7 @@ impl<H: Host> Connection<'_, H> {
         let Some(tag) = tag.filter(is_usable) else {
             return Ok(None);
         };
-        self.batch.is_work_known = self.is_read_in_autocommit();
+        self.servers.pipeline.is_work_known = self.is_read_in_autocommit();
         self.admit(Arc::clone(sql), request.parameters)?;
         self.note_success(sql, &tag);
         self.has_run(sql);
@@ -197,7 +200,7 @@ impl<H: Host> Connection<'_, H> {
     async fn enter_for_evidence(&mut self, request: Request<'_>) -> Step<Option<Arc<Ended>>> {
         self.enter(true).await?;
         // An earlier statement of the batch may begin or end a transaction block.
-        let unanswered = &self.batch.unanswered;
+        let unanswered = &self.servers.pipeline.unanswered;
         if unanswered
             .iter()
             .any(|sent| matches!(sent.effect, Effect::Runs(_)))
@@ -205,11 +208,7 @@ impl<H: Host> Connection<'_, H> {
             self.settle().await?;
             self.enter(true).await?;
         }
-        // The proxy's Sync would split the implicit transaction that the batch's statements share.
-        let is_alone = request.ends_batch && !self.has_run_in_transaction();
-        if matches!(self.servers.current, Place::Peer(_))
-            || self.is_outside_block() && !is_alone
-            || self.local.status == Status::Failed
+        if !self.situation().allows_evidence(request.ends_batch)
             || self
                 .excluding_claim(request.sql, request.parameters)
                 .is_some()
@@ -217,18 +216,18 @@ impl<H: Host> Connection<'_, H> {
             return Ok(None);
         }
         self.check(request.sql)?;
-        Ok(self.host.ended(self.unlocked_at).await)
+        Ok(self.host.ended(self.own.unlocked_at).await)
     }
 
     /// Returns the name of the statement with evidence. It stays prepared if the client's does.
-    fn prepare_with_evidence(&mut self, request: Request<'_>, text: &[u8]) -> Vec<u8> {
-        let (mut name, mut parsed, mut types) = (NAME.to_vec(), Parsed::Unknown, NONE);
+    fn prepare_with_evidence(&mut self, request: Request<'_>, text: &[u8]) -> Name {
+        let mut name = Name::from(NAME);
+        let mut parsed = Parsed::Unknown;
+        let mut types = NONE;
         if let Some((own_name, prepared)) = request.prepared {
             types = prepared.types.as_deref().unwrap_or(NONE);
             if !own_name.is_empty() {
-                let mut hasher = DefaultHasher::new();
-                (self.id, own_name).hash(&mut hasher);
-                name = format!("accede {:x}", hasher.finish()).into_bytes();
+                name = hashed_name((self.id, own_name));
                 let found = self.servers.current().statements.get(&*name);
                 if matches!(found, Some(Parsed::Evidence(of)) if Arc::ptr_eq(of, prepared)) {
                     return name;
@@ -237,25 +236,22 @@ impl<H: Host> Connection<'_, H> {
                 parsed = Parsed::Evidence(Arc::clone(prepared));
             }
         }
-        let effect = Effect::Names(name[..].into());
-        self.send_parse((&name, parsed), (text, types), Owner::Evidence, effect);
+        let effect = Effect::Names(name.clone());
+        self.servers
+            .send_parse((&name, parsed), (text, types), Owner::Evidence, effect);
         name
     }
 
     /// Closes the statements with evidence once there are many. They outlive the clients' statements.
     fn limit_simple_reads(&mut self) {
-        let statements = self.servers.current().statements.iter();
-        let names: Vec<_> = statements
-            .filter(|(name, parsed)| match parsed {
-                Parsed::Evidence(_) => true,
-                Parsed::Unknown => name.starts_with(b"accede "),
-                Parsed::Client(_) | Parsed::Command => false,
-            })
-            .map(|(name, _)| name.clone())
-            .collect();
+        let names = self.servers.current().names(|name, parsed| match parsed {
+            Parsed::Evidence(_) => true,
+            Parsed::Unknown => name.starts_with(b"accede "),
+            Parsed::Client(_) | Parsed::Command => false,
+        });
         if names.len() >= MAX_SIMPLE_READS {
             for name in names {
-                self.send_close(&name, &Owner::Proxy);
+                self.servers.send_close(&name, &Owner::Proxy);
             }
         }
     }
@@ -271,17 +267,15 @@ impl<H: Host> Connection<'_, H> {
             (DESCRIBE, &[b"P", NAME, b"\0"]),
             (EXECUTE, &[NAME, b"\0", ALL_ROWS]),
         ] {
-            self.send(tag, parts, Owner::Evidence, Effect::None);
+            self.servers.send(tag, parts, Owner::Evidence, Effect::None);
         }
         if has_savepoint {
-            self.send_command(RELEASE_PROBE, Effect::None);
+            self.servers.send_command(RELEASE_PROBE, Effect::None);
         }
         // Without this answer, the commit of a read in autocommit mode would take a round trip.
-        if self.is_read_in_autocommit()
-            && let Some(question) = self.work_question(&self.host.catalog())
-        {
-            self.send_command(&question, Effect::Work);
+        if self.is_read_in_autocommit() {
+            self.ask_for_work();
         }
-        self.send(SYNC, &[], Owner::Nobody, Effect::None);
+        self.servers.send(SYNC, &[], Owner::Nobody, Effect::None);
     }
 }

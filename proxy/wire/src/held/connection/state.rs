@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::{Connection, Place, Step, local::Status, output::Effect};
+use super::{Connection, Place, Step, local::Status, pipeline::Effect};
 use crate::{
     State,
     held::{Access, Host, Kind, Part, Sql},
@@ -43,7 +43,8 @@ impl<H: Host> Connection<'_, H> {
             (_, Some(place)) if local.access > Access::None => {
                 self.switch(place).await?;
                 let is_at_peer = matches!(place, Place::Peer(_));
-                self.send_command(if is_at_peer { QUESTION } else { QUERY }, Effect::None);
+                self.servers
+                    .send_command(if is_at_peer { QUESTION } else { QUERY }, Effect::None);
                 self.settle().await?;
                 state::row(&self.batch.row.concat())
             }

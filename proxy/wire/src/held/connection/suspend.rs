@@ -7,7 +7,7 @@ use super::{
     Connection, Place, Step, Stop,
     local::{Local, Status, Turn},
     messages::ignore_skip,
-    output::{NAME, PEER_NAME},
+    send::{NAME, PEER_NAME},
 };
 use crate::held::{
     Access, Host, Isolation,
@@ -40,15 +40,15 @@ impl<H: Host> Connection<'_, H> {
     }
 
     pub(super) async fn suspend_with(&mut self, locks: Locks) -> Step<bool> {
-        let (local, catalog) = (&self.local, self.host.catalog());
+        let local = &self.local;
+        let catalog = self.host.catalog();
         let has_snapshot =
             local.access > Access::None && self.isolation() > Isolation::ReadCommitted;
-        let may_hide_write = local.has_row_locks() && local.may_have_written;
-        if local.is_pinned || local.has_work || has_snapshot || may_hide_write {
+        if local.is_pinned || local.has_work || has_snapshot || local.locks.may_hide_write() {
             return Ok(false);
         }
         // These would become permanent with a COMMIT, although the client may yet roll back.
-        let mut tentative = local.session_names.clone();
+        let mut tentative = local.settings.session_names.clone();
         tentative.extend(
             local
                 .effects
@@ -58,7 +58,7 @@ impl<H: Host> Connection<'_, H> {
                 .cloned(),
         );
         // The rollback that takes such settings back would release the locks.
-        if !local.locks.is_empty() && (locks == Locks::Prevent || !tentative.is_empty()) {
+        if !local.locks.taken.is_empty() && (locks == Locks::Prevent || !tentative.is_empty()) {
             return Ok(false);
         }
         let by_functions = catalog
@@ -67,6 +67,7 @@ impl<H: Host> Connection<'_, H> {
             .iter()
             .filter(|name| local.access > Access::Read && settings::is_copied(name));
         let names: Vec<_> = local
+            .settings
             .local_names
             .iter()
             .chain(by_functions)
@@ -76,7 +77,7 @@ impl<H: Host> Connection<'_, H> {
         let mut values = Values::new();
         if local.access > Access::None || !names.is_empty() {
             let comma = if names.is_empty() { "" } else { "," };
-            self.send_own(format!(
+            self.servers.send_own(format!(
                 "{}{comma} {}",
                 settings::read(&names),
                 self.has_state_column(locks)
@@ -92,17 +93,13 @@ impl<H: Host> Connection<'_, H> {
             }
             values = settings::from_row(names, &self.batch.row);
         }
-        let local = &mut self.local;
+        let mut session = self.local.settings.take_session_values();
+        let local = &self.local;
         let is_for_session = |name: &String, _: &mut _| {
             tentative.contains(name)
-                && !local.local_names.contains(name)
+                && !local.settings.local_names.contains(name)
                 && !local.effects.local_settings.contains(name)
         };
-        let mut session: Values = local
-            .session_settings
-            .drain(..)
-            .flat_map(|(_, values)| values)
-            .collect();
         session.extend(values.extract_if(.., is_for_session));
         let suspended = Local {
             status: local.status,
@@ -115,11 +112,11 @@ impl<H: Host> Connection<'_, H> {
         values.retain(|name, value| {
             self.settings.is_stale || self.settings.values.get(name) != Some(value)
         });
-        self.local = Local {
-            local_settings: values,
-            session_settings: Vec::from_iter((!session.is_empty()).then_some((0, session))),
-            ..suspended
-        };
+        self.local = suspended;
+        self.local.settings.local_values = values;
+        if !session.is_empty() {
+            self.local.settings.session_values.push((0, session));
+        }
         Ok(true)
     }
 
@@ -128,9 +125,9 @@ impl<H: Host> Connection<'_, H> {
         match (self.servers.turn.is_some(), has_set) {
             (true, true) => return self.roll_back_on_held().await,
             (true, false) => return self.commit_on_held().await,
-            _ if self.local.status == Status::Open || self.local.is_wrapped => {
-                self.send_own(if has_set { "ROLLBACK" } else { "COMMIT" })
-            }
+            _ if self.local.status == Status::Open || self.local.is_wrapped => self
+                .servers
+                .send_own(if has_set { "ROLLBACK" } else { "COMMIT" }),
             _ => {}
         }
         self.sync().await
@@ -138,24 +135,28 @@ impl<H: Host> Connection<'_, H> {
 
     /// Restores the settings and savepoints of a local transaction that was suspended.
     pub(super) fn restore_local(&mut self) {
-        for (_, values) in self.local.session_settings.clone() {
-            self.send_own(settings::apply(&values, false));
-            self.local.session_names.extend(values.keys().cloned());
+        for (_, values) in self.local.settings.session_values.clone() {
+            self.servers.send_own(settings::apply(&values, false));
+            self.local
+                .settings
+                .session_names
+                .extend(values.keys().cloned());
             self.settings.names.extend(values.into_keys());
-            self.local.has_changed_settings = true;
+            self.local.settings.is_changed = true;
         }
         if self.servers.turn.is_none() {
             // This server keeps or discards them itself.
-            self.settings.is_stale |= !std::mem::take(&mut self.local.session_settings).is_empty();
+            self.settings.is_stale |=
+                !std::mem::take(&mut self.local.settings.session_values).is_empty();
         }
-        let values = std::mem::take(&mut self.local.local_settings);
+        let values = std::mem::take(&mut self.local.settings.local_values);
         if !values.is_empty() {
-            self.send_own(settings::apply(&values, true));
-            self.local.local_names.extend(values.into_keys());
-            self.local.has_changed_settings = true;
+            self.servers.send_own(settings::apply(&values, true));
+            self.local.settings.local_names.extend(values.into_keys());
+            self.local.settings.is_changed = true;
         }
         for savepoint in self.local.savepoints.clone() {
-            self.send_own(&savepoint.text);
+            self.servers.send_own(&savepoint.text);
         }
     }
 
@@ -167,7 +168,7 @@ impl<H: Host> Connection<'_, H> {
         // On the client's own session, locks that it took for the session are not at stake.
         let counts_advisory = locks == Locks::Prevent && (earlier == 1 || self.locks.own == 0);
         // A row lock takes a transaction id, as a write does.
-        let counts_ids = !self.local.has_row_locks();
+        let counts_ids = !self.local.locks.has_rows();
         // The proxy may not know yet which level is the default there.
         let has_snapshot = earlier == 0 && self.local.access > Access::None;
         format!(

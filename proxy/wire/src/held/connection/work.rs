@@ -6,13 +6,13 @@ use super::{
     Connection, Place, Step,
     checks::{unknown_setting, unsupported},
     local::Status,
-    output::{Effect, Owner},
+    pipeline::{Effect, Owner},
     reads::Read,
 };
 use crate::{
     Scope,
     held::{
-        Access, Advisory, Argument, Cursor, Host, Kind, Sql, locks,
+        Access, Argument, Host, Kind, Sql, locks,
         settings::{self, Change, Values},
         sql::mentions,
     },
@@ -81,19 +81,20 @@ impl<H: Host> Connection<'_, H> {
             Box::pin(self.check_lockers(read)).await?;
         }
         let run = self.admit(full, parameters)?;
-        if self.servers.branch().is_some() {
-            self.note_locks(&run.sql, values);
+        if self.servers.is_held() {
+            self.local
+                .note_locks(&run.sql, values, &self.host.catalog());
         }
         if let Kind::Prepare(name, _) | Kind::Execute(name) | Kind::Deallocate(Some(name)) =
             &sql.kind
         {
-            self.ensure_prepared(name);
+            self.servers.ensure_prepared(name, &self.statements);
         }
         // Outside a block, a procedure could commit its writes before they are checked.
         let may_commit = inner.kind == Kind::Procedure && self.local.status == Status::Idle;
         if may_commit
             && self.servers.current == Place::Own
-            && self.guard().is_some()
+            && self.scope.write_refusal(self.local.is_ordinary).is_some()
             && !self.local.is_wrapped
         {
             self.wrap();
@@ -105,7 +106,8 @@ impl<H: Host> Connection<'_, H> {
     pub(super) fn with_calls(&self, sql: &Arc<Sql>) -> Arc<Sql> {
         let mut sql = Arc::clone(sql);
         if sql.access >= Access::Call {
-            let (catalog, calls) = (self.host.catalog(), Arc::clone(&sql));
+            let catalog = self.host.catalog();
+            let calls = Arc::clone(&sql);
             for called in calls
                 .calls
                 .iter()
@@ -119,7 +121,10 @@ impl<H: Host> Connection<'_, H> {
 
     /// Checks that a statement may run on the current server, and notes what it may change.
     pub(super) fn admit(&mut self, sql: Arc<Sql>, parameters: &[u8]) -> Step<Run> {
-        if self.scope == Scope::Plain && sql.access == Access::Write && !self.local.is_ordinary {
+        if self.scope.current == Scope::Plain
+            && sql.access == Access::Write
+            && !self.local.is_ordinary
+        {
             self.host.note_unmarked_write();
         }
         self.check(&sql)?;
@@ -137,24 +142,16 @@ impl<H: Host> Connection<'_, H> {
                 self.settings.note(change);
             }
         }
-        let can_claim = self.servers.branch().is_some() && sql.locking.is_some();
-        let (local, effects) = (&mut self.local, &sql.effects);
+        let can_claim = self.servers.is_held() && sql.locking.is_some();
+        let local = &mut self.local;
+        let effects = &sql.effects;
         local.access = local.access.max(sql.access);
         local.effects.add(effects);
         // A row that an earlier local transaction has locked is locked again without any trace.
         local.is_pinned |= effects.locks_rows && !can_claim || effects.notifies;
         let mut unlocks = false;
         if let Some(branch) = self.servers.branch() {
-            // Pools release all locks whenever they take a connection back, even if it has none.
-            unlocks = match effects.releases {
-                Some(Advisory::UnlockAll) => branch.has_advisory_locks || effects.takes.is_some(),
-                releases => releases.is_some(),
-            };
-            branch.has_advisory_locks |= effects.takes.is_some() || unlocks;
-            if let Some(Cursor::Hold(name)) = &sql.cursor {
-                branch.held_cursors.insert(name.clone(), self.id);
-            }
-            branch.has_ddl |= sql.access == Access::Utility || sql.kind == Kind::Procedure;
+            unlocks = branch.note_start(&sql, self.id);
             // Neither gives the transaction an id, by which the server would show that it has work.
             local.has_work |= effects.notifies || sql.kind == Kind::Lock;
             local.has_published |=
@@ -162,8 +159,7 @@ impl<H: Host> Connection<'_, H> {
         } else if sql.access >= Access::Call {
             self.settings.has_called = true;
             if self.servers.current == Place::Own {
-                self.has_own_sequences = true;
-                self.has_temporary_tables |= effects.creates_tables();
+                self.own.note_call(effects);
             }
         }
         Ok(Run {
@@ -174,9 +170,10 @@ impl<H: Host> Connection<'_, H> {
     }
 
     fn note_change(&mut self, sql: &Sql, change: &Change) -> Step {
-        let (local, settings, current) =
-            (&mut self.local, &mut self.settings, self.servers.current);
-        local.has_changed_settings = true;
+        let local = &mut self.local;
+        let settings = &mut self.settings;
+        let current = self.servers.current;
+        local.settings.is_changed = true;
         match (change.name.as_deref(), change.is_local) {
             (Some("accede.xid"), _) if sql.requires_xid.is_none() => {
                 let message = "the proxy does not follow an XID that is set in this way; send \
@@ -184,9 +181,12 @@ impl<H: Host> Connection<'_, H> {
                 return Err(unsupported(message).into());
             }
             (Some(name), _) if !settings::is_copied(name) => {}
-            (Some(name), true) => drop(local.local_names.insert(name.to_owned())),
+            (Some(name), true) => drop(local.settings.local_names.insert(name.to_owned())),
             (Some(name), false) => {
-                local.session_names.extend(settings.affected_by(name));
+                local
+                    .settings
+                    .session_names
+                    .extend(settings.affected_by(name));
                 settings.is_stale |= !matches!(current, Place::Held(_));
             }
             (None, true) => local.is_pinned = true,
@@ -199,17 +199,19 @@ impl<H: Host> Connection<'_, H> {
 
     /// Sends an Execute message with this body, and the proxy's statements around it.
     pub(super) async fn run_portal(&mut self, run: &Run, body: &[u8], withholds: bool) -> Step {
-        let (sql, is_held) = (&run.sql, self.servers.branch().is_some());
+        let sql = &run.sql;
+        let is_held = self.servers.is_held();
         let check = self.check_afterwards(sql);
         if is_held && run.unlocks {
-            self.send_command(&locks::take_again(self.options, "xact_lock"), Effect::None);
+            self.servers
+                .send_command(&locks::take_again(self.options, "xact_lock"), Effect::None);
         }
         let owner = if withholds || check.is_some() {
             Owner::ClientLater
         } else {
             Owner::Client
         };
-        self.send(
+        self.servers.send(
             EXECUTE,
             &[body],
             owner,
@@ -220,11 +222,17 @@ impl<H: Host> Connection<'_, H> {
             self.settle().await?;
         }
         if let Some((check, error)) = check {
-            self.send_statement(check.as_bytes(), false, Owner::Refusal(error), Effect::None);
+            self.servers.send_statement(
+                check.as_bytes(),
+                false,
+                Owner::Refusal(error),
+                Effect::None,
+            );
         }
         if is_held && run.unlocks {
             // A rollback of this local transaction would release the transaction-level locks.
-            self.send_command(&locks::take_again(self.options, "lock"), Effect::None);
+            self.servers
+                .send_command(&locks::take_again(self.options, "lock"), Effect::None);
         }
         for change in run.changes.iter().filter(|_| is_held) {
             self.follow_change(change);
@@ -252,10 +260,12 @@ impl<H: Host> Connection<'_, H> {
             let initial: Values = initial
                 .map(|(name, value)| (name.clone(), value.clone()))
                 .collect();
-            self.send_own(settings::apply(&initial, change.is_local));
+            self.servers
+                .send_own(settings::apply(&initial, change.is_local));
         }
         if !change.is_local {
-            self.send_command(&settings::read(&names), Effect::Settings(names));
+            self.servers
+                .send_command(&settings::read(&names), Effect::Settings(names));
         }
     }
 }
