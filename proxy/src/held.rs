@@ -27,7 +27,7 @@ use accede_proxy_wire::{
 };
 use accede_rm_agent::{
     AtPool,
-    proxied::held::{HAS_WRITTEN, IS_MARK, retirement},
+    proxied::held::{HAS_WRITTEN, IS_MARK, MARK, retirement, wait_block},
     sqlx,
 };
 use parking_lot::Mutex;
@@ -83,7 +83,9 @@ impl Holder {
             has_level: accede_proto::checks::has_level(),
             copied_settings: held.copied_settings.clone(),
             has_written: HAS_WRITTEN,
+            mark: MARK,
             is_mark: IS_MARK,
+            wait_block: wait_block(),
         };
         let holder = Self {
             config: held.clone(),

@@ -20,8 +20,10 @@ pub mod held {
     pub use crate::registrar::held::Order;
     pub use crate::store::pool::retirement::Retirement;
     pub use crate::store::postgres::proxied::HAS_WRITTEN;
-    pub use crate::store::postgres::proxied::held::{HeldBranch, Hold, Vote};
-    pub use crate::store::postgres::proxied::waits::{Deadlock, IS_MARK, mark};
+    pub use crate::store::postgres::proxied::held::{
+        FENCE_STATEMENT, HeldBranch, Hold, Vote, wait_block,
+    };
+    pub use crate::store::postgres::proxied::waits::{Deadlock, IS_MARK, MARK};
 
     /// Tells which sessions are older than the last change of a pool's server.
     #[must_use]

@@ -2,11 +2,8 @@
 
 use std::{sync::Arc, time::Instant};
 
-use accede_proxy_wire::{
-    ErrorResponse, codes,
-    held::{Branch, CLEAN_UP},
-};
-use accede_rm_agent::proxied::held::{HeldBranch, Hold, Order, Vote, mark};
+use accede_proxy_wire::{ErrorResponse, codes, held::Branch};
+use accede_rm_agent::proxied::held::{FENCE_STATEMENT, HeldBranch, Hold, Order, Vote};
 use tokio::time::{sleep_until, timeout};
 
 use super::{
@@ -173,8 +170,7 @@ impl Task<'_> {
         })?;
         let session = pool.take(&self.shared.upstream, client).await;
         let Session { server, opened } = session.map_err(|error| no_session(&error))?;
-        *self.holding.session.lock().await =
-            Some(Branch::new(server, mark(self.holding.xid), deadline));
+        *self.holding.session.lock().await = Some(Branch::new(server, deadline));
         self.lease = Some((permit, opened));
         self.holding.advance(Stage::Open);
         Ok(())
@@ -239,21 +235,24 @@ impl Task<'_> {
     /// Ends the transaction, and sends the clean-up without waiting for that.
     async fn run_ending(&self, branch: &HeldBranch, session: &mut Branch<Link>) -> Vote {
         let (ending, success) = match session.needs_decision() {
-            Some(begun) => match branch.ending(begun).await {
-                Ok(statements) => (statements.join("; "), Vote::Yes),
-                Err(error) => {
-                    let why = sqlstate::with_proxy_advice(error.to_string());
-                    return Vote::No {
-                        why,
-                        is_retryable: false,
-                    };
+            Some(begun) => {
+                let has_fence_statement = session.server.note_prepared(FENCE_STATEMENT);
+                match branch.ending(begun, has_fence_statement).await {
+                    Ok(statements) => (statements.join("; "), Vote::Yes),
+                    Err(error) => {
+                        return Vote::No {
+                            why: sqlstate::with_proxy_advice(error.to_string()),
+                            is_retryable: false,
+                        };
+                    }
                 }
-            },
+            }
             None => ("COMMIT".to_owned(), Vote::ReadOnly),
         };
         let sql = format!("{}; {ending}", session.before_end(&self.holder.options));
         session.server.send_query(&sql);
-        session.server.send_query(CLEAN_UP);
+        let clean_up = session.clean_up();
+        session.server.send_query(&clean_up);
         let Err(error) = link::answer(&mut session.server).await else {
             return success;
         };
@@ -295,7 +294,8 @@ impl Task<'_> {
             return;
         };
         if !session.is_in_use() {
-            session.server.send_query(&format!("ROLLBACK; {CLEAN_UP}"));
+            let sql = format!("ROLLBACK; {}", session.clean_up());
+            session.server.send_query(&sql);
             let _ = timeout(COMMIT_WAIT, self.give_back(session)).await;
             return;
         }

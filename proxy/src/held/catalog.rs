@@ -25,26 +25,36 @@ use crate::{
     upstream::Upstream,
 };
 
-/// Prepares a query whose result changes when a function, constraint, view or policy is created. The
-/// lock timeout is for `pg_get_functiondef`, which locks the tables in a function's parsed body.
+/// Prepares a query whose result changes when a function, constraint, view or policy is created, or
+/// when the function for waiting reads is withdrawn. The lock timeout is for `pg_get_functiondef`,
+/// which locks the tables in a function's parsed body.
 const PREPARE_NEWEST: &str = "SET client_encoding = UTF8; SET lock_timeout = 50; SET jit = off;
     SET plan_cache_mode = force_generic_plan;
     PREPARE newest AS
     SELECT (SELECT max(oid) FROM pg_catalog.pg_proc), (SELECT max(oid) FROM pg_catalog.pg_constraint),
-           (SELECT max(oid) FROM pg_catalog.pg_rewrite), (SELECT max(oid) FROM pg_catalog.pg_policy)";
+           (SELECT max(oid) FROM pg_catalog.pg_rewrite), (SELECT max(oid) FROM pg_catalog.pg_policy),
+           has_function_privilege('public', to_regproc('accede_await_writers')::oid, 'EXECUTE')";
 
 /// Returns:
 /// 1. whether a constraint is deferrable but begins as immediate;
 /// 2. whether any is deferrable, apart from the outbox's trigger, which every database has;
 /// 3. whether a default, a check or a policy takes an advisory lock for the session, with one of the
 ///    built-in functions whose oids are 2880 to 2889;
-/// 4. numbers that change with any function, view or policy.
+/// 4. the schema of the function for waiting reads, if every role may call it. It runs with the
+///    client's rights, so it must belong to the owner of Accede's tables;
+/// 5. numbers that change with any function, view or policy.
 const SUMMARY: &str = "
     SELECT count(*) FILTER (WHERE NOT condeferred) > 0, count(*) > 0,
            EXISTS (SELECT FROM (SELECT adbin::text FROM pg_catalog.pg_attrdef
                      UNION ALL SELECT conbin::text FROM pg_catalog.pg_constraint
                      UNION ALL SELECT concat(polqual, polwithcheck) FROM pg_catalog.pg_policy) parsed(tree)
                    WHERE tree LIKE '%:funcid 288_ %'),
+           (SELECT p.pronamespace::regnamespace FROM pg_catalog.pg_proc p
+            JOIN pg_catalog.pg_class c ON (c.relnamespace, c.relowner) = (p.pronamespace, p.proowner)
+            WHERE p.proname = 'accede_await_writers' AND c.oid = to_regclass('accede_fence')
+              AND oidvectortypes(p.proargtypes) = 'text, text[], bigint, boolean'
+              AND has_schema_privilege('public', p.pronamespace, 'USAGE')
+              AND has_function_privilege('public', p.oid, 'EXECUTE')),
            (SELECT sum(xmin::text::int8) FROM pg_catalog.pg_proc WHERE oid >= 16384),
            (SELECT sum(xmin::text::int8) FROM pg_catalog.pg_rewrite WHERE oid >= 16384),
            (SELECT sum(xmin::text::int8) FROM pg_catalog.pg_policy)
@@ -61,7 +71,7 @@ const FUNCTIONS: &str = r"
       SELECT string_agg(quote_ident(called.proname) || '()', ' ') AS calls
       FROM regexp_matches(CASE WHEN p.prosrc = '' THEN to_jsonb(p) ->> 'prosqlbody' END, ':funcid (\d+)', 'g') id
       JOIN pg_catalog.pg_proc called ON called.oid = id[1]::oid) parsed
-    WHERE p.oid >= 16384 AND prolang NOT IN (12, 13)
+    WHERE p.oid >= 16384 AND prolang NOT IN (12, 13) AND proname <> 'accede_await_writers'
       AND pronamespace IS DISTINCT FROM pg_catalog.to_regnamespace('accede_capture')
     UNION ALL
     SELECT '', false, proname || '()' FROM pg_catalog.pg_proc WHERE proname ~ '^pg_(try_)?advisory_' AND oid IN (
@@ -323,7 +333,12 @@ impl Catalogs {
                     Err(_) => link::ask(&mut reader.server, &read(false)).await?,
                 };
                 let mut catalog = from_functions(&functions);
-                if let [has_immediate, has_deferrable, has_locks, ..] = &summary.concat()[..] {
+                if let [has_immediate, has_deferrable, has_locks, wait_schema, ..] =
+                    &summary.concat()[..]
+                {
+                    // The name is sent in each client's own encoding.
+                    let is_usable = !wait_schema.is_empty() && wait_schema.is_ascii();
+                    catalog.wait_schema = is_usable.then(|| wait_schema.clone());
                     catalog.has_immediate_constraints = has_immediate == "t";
                     catalog.has_deferrable_constraints |= has_deferrable == "t";
                     if has_locks == "t" {

@@ -244,6 +244,8 @@ fn with_kind(sql: Sql, tokens: Tokens<'_>) -> Sql {
                 "invalid value for accede.reads; use 'wait' or 'nowait'",
             )),
         }
+    } else if tokens.0.is_empty() {
+        Kind::Empty
     } else if tokens.is(0, "copy") {
         Kind::Copy
     } else if tokens.is(0, "lock") {

@@ -22,7 +22,7 @@ mod settings;
 mod sql;
 
 pub use accede_proto::effects::{Advisory, Argument, Effects, Set};
-pub use branch::{Branch, CLEAN_UP, Options};
+pub use branch::{Branch, Options};
 pub use catalog::Catalog;
 pub use claim::Claim;
 pub use connection::Connection;

@@ -44,8 +44,8 @@ pub(crate) const SERVER_GRACE: Duration = Duration::from_secs(1);
 /// names of a client's settings, so their number needs a bound.
 pub(crate) const MAX_COMMANDS: usize = 100;
 
-/// How many of the clients' prepared statements a server also keeps with a column for their evidence.
-pub(crate) const MAX_SIMPLE_READS: usize = 256;
+/// How many variants of the clients' prepared statements a server keeps for their waiting reads.
+pub(crate) const MAX_VARIANTS: usize = 256;
 
 /// How many rows a read can return or aggregate, and still count as small enough to be run twice.
 pub(crate) const MAX_EVIDENCE_ROWS: u64 = 1000;

@@ -161,6 +161,19 @@ pub(crate) fn parameter_values(body: &[u8]) -> Option<&[u8]> {
     Some(&body[..body.len() - rest.len()])
 }
 
+/// The end of a Bind message with these values, in which all formats are text.
+pub(crate) fn text_parameters(values: &[String]) -> Vec<u8> {
+    let count = u16::try_from(values.len()).expect("the proxy's statements have few parameters");
+    let mut end = [[0, 0], count.to_be_bytes()].concat();
+    for value in values {
+        let length = u32::try_from(value.len()).expect("a value comes from one message");
+        end.extend(length.to_be_bytes());
+        end.extend(value.as_bytes());
+    }
+    end.extend([0, 0]);
+    end
+}
+
 /// Skips the first value of a Bind or a DataRow, and its length.
 pub(crate) fn after_value(values: &[u8]) -> Option<&[u8]> {
     let (length, rest) = values.split_first_chunk()?;

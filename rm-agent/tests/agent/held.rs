@@ -154,7 +154,8 @@ impl Session {
     /// Waits for the order to prepare or to commit, and carries it out.
     async fn end(&mut self) -> Result<(), sqlx::Error> {
         soon(self.branch.order()).await;
-        let ending = self.branch.ending(self.begun).await.expect("statements");
+        let ending = self.branch.ending(self.begun, false).await;
+        let ending = ending.expect("statements");
         let ended = sqlx::raw_sql(AssertSqlSafe(ending.join("; "))).execute(&mut self.database);
         ended.await.map(drop)
     }

@@ -130,7 +130,9 @@ pub fn check_held(program: &[u8]) {
         has_level: false,
         copied_settings: Vec::new(),
         has_written: server::HAS_WRITTEN,
+        mark: "mark",
         is_mark: "false",
+        wait_block: "",
     };
     let world = Mutex::new(World::new(options.clone()));
     let mut simulation = Simulation {

@@ -12,10 +12,6 @@ use crate::{ErrorResponse, codes, target::Targets};
 /// Removes what a client has set. RESET ALL leaves out the two roles.
 pub(super) const RESET: [&str; 3] = ["RESET SESSION AUTHORIZATION", "RESET ROLE", "RESET ALL"];
 
-/// Removes what outlives a transaction, so that the session can serve another XID.
-pub const CLEAN_UP: &str =
-    "SELECT pg_catalog.pg_advisory_unlock_all(); DISCARD TEMP; DISCARD SEQUENCES; UNLISTEN *";
-
 /// How a proxy runs its held sessions.
 #[derive(Clone, Debug)]
 pub struct Options {
@@ -35,8 +31,12 @@ pub struct Options {
     pub copied_settings: Vec<String>,
     /// An SQL condition that the transaction has written or locked rows.
     pub has_written: &'static str,
-    /// An SQL condition on a row of `pg_locks`: it is a lock with which the proxy marks a session.
+    /// The statement that follows each BEGIN, and marks the session with the XID `$1`.
+    pub mark: &'static str,
+    /// An SQL condition on a row of `pg_locks`: it is a lock that `mark` takes.
     pub is_mark: &'static str,
+    /// The body of the function `accede_await_writers`, for the reads that cannot call it.
+    pub wait_block: &'static str,
 }
 
 /// The server's transaction on a held session. It can begin again while it has no work.
@@ -57,8 +57,6 @@ pub struct Branch<L> {
     pub server: Server<L>,
     /// When the server ends the session, even if the proxy does not.
     pub(super) deadline: Instant,
-    /// The statement that follows each BEGIN.
-    pub(super) mark: String,
     /// Present from the first BEGIN on.
     pub(super) transaction: Option<Transaction>,
     pub(super) is_in_use: bool,
@@ -87,13 +85,12 @@ pub struct Branch<L> {
 }
 
 impl<L> Branch<L> {
-    /// Takes an idle session. Its transaction begins with the first statement, followed by `mark`.
-    pub fn new(mut server: Server<L>, mark: String, deadline: Instant) -> Self {
+    /// Takes an idle session. Its transaction begins with the first statement.
+    pub fn new(mut server: Server<L>, deadline: Instant) -> Self {
         server.settings = None;
         Self {
             server,
             deadline,
-            mark,
             transaction: None,
             is_in_use: false,
             has_work: false,
@@ -147,6 +144,16 @@ impl<L> Branch<L> {
             sql += &format!("; {keep}; SELECT pg_catalog.pg_advisory_unlock_all()");
         }
         sql
+    }
+
+    /// The SQL that removes what outlives the transaction, so that the session can serve another XID.
+    pub fn clean_up(&mut self) -> String {
+        let prepare = if self.server.note_prepared("accede_unlock") {
+            ""
+        } else {
+            "PREPARE accede_unlock AS SELECT pg_catalog.pg_advisory_unlock_all(); "
+        };
+        format!("{prepare}EXECUTE accede_unlock; DISCARD TEMP; DISCARD SEQUENCES; UNLISTEN *")
     }
 
     /// The isolation level of the transaction, once that has begun.

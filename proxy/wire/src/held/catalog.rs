@@ -25,6 +25,8 @@ pub struct Catalog {
     /// The views and foreign tables, which have no `xmax`, and the tables whose row-level security
     /// may call a volatile function, which must not run twice.
     pub without_evidence: HashSet<String>,
+    /// The quoted schema of the function `accede_await_writers`, if every role may call it.
+    pub wait_schema: Option<String>,
 }
 
 impl Catalog {

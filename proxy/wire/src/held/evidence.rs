@@ -19,6 +19,11 @@ use crate::{
 
 const NAME: &str = "accede evidence";
 
+/// A transaction that has locked a row before updating it leaves its id in the `xmax` of the new version
+/// too. A read that sees that version is that transaction's own, or follows its commit. SQL cannot see
+/// whether an `xmax` is a multixact's id, so it must not be a possible one. `@` stands for the table.
+const IS_NOT_OWN_LOCK: &str = "@.xmax <> @.xmin OR pg_catalog.mxid_age(@.xmax) > 0";
+
 /// The bytes that follow a column's name in a RowDescription, including the name's NUL.
 const AFTER_NAME: usize = 19;
 
@@ -36,10 +41,15 @@ impl Simple {
     /// rows, each `xmax`, and the age of the first multixact.
     pub(super) fn column(self, select: &Select, text: &[u8]) -> Vec<u8> {
         let (rows, template) = if self.is_aggregate {
-            let ids = "pg_catalog.array_agg(@.xmax) FILTER (WHERE @.xmax <> '0'), ";
+            let ids = format!(
+                "pg_catalog.array_agg(@.xmax) FILTER (WHERE @.xmax <> '0' AND ({IS_NOT_OWN_LOCK})), "
+            );
             ("pg_catalog.count(*), ", ids)
         } else {
-            ("1, ", "@.xmax, ")
+            (
+                "1, ",
+                format!("CASE WHEN {IS_NOT_OWN_LOCK} THEN @.xmax END, "),
+            )
         };
         let parts: Vec<_> = template.split('@').map(str::as_bytes).collect();
         let ids = |(_, alias): &(String, Range<usize>)| parts.join(&text[alias.clone()]);

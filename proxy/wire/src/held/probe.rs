@@ -4,7 +4,7 @@
 //! 1. [`undecided_query`] finds the tables that held or prepared branches have written. Most reads
 //!    end here.
 //! 2. A *probe* repeats the read's search, and returns the rows that may be locked.
-//! 3. [`wait`] waits for those of them that such a branch has locked now.
+//! 3. A [`RowWait`] waits for those of them that such a branch has locked now.
 
 use std::{
     collections::{BTreeSet, HashMap},
@@ -175,45 +175,58 @@ fn locked_row(table: &[u8]) -> Vec<u8> {
     parts.join(table)
 }
 
-/// A subquery for the locks of writers, each with the XID by which its transaction is marked.
-fn locks(options: &Options) -> String {
-    let is_mark = options.is_mark;
-    format!(
-        "(SELECT relation, transactionid, string_agg(lpad(to_hex(objid::int8), 8, '0'), '') \
-            FILTER (WHERE {is_mark}) OVER (PARTITION BY virtualtransaction ORDER BY classid \
-              ROWS BETWEEN UNBOUNDED PRECEDING AND UNBOUNDED FOLLOWING) AS xid \
-          FROM pg_catalog.pg_locks WHERE granted AND (locktype = 'transactionid' \
-            OR (mode = 'RowExclusiveLock' OR {is_mark}) \
-              AND database = (SELECT oid FROM pg_catalog.pg_database WHERE datname = current_database()))) locks"
-    )
-}
-
 /// The query for the pairs in [`Undecided`]. A partition's writers count for its parents too.
 #[must_use]
 pub fn undecided_query(options: &Options) -> String {
+    let is_mark = options.is_mark;
     format!(
-        "WITH RECURSIVE written AS (SELECT relation, xid FROM {} WHERE relation IS NOT NULL AND xid IS NOT NULL \
+        "WITH RECURSIVE locks AS ( \
+           SELECT relation, string_agg(lpad(to_hex(objid::int8), 8, '0'), '') \
+             FILTER (WHERE {is_mark}) OVER (PARTITION BY virtualtransaction ORDER BY classid \
+               ROWS BETWEEN UNBOUNDED PRECEDING AND UNBOUNDED FOLLOWING) AS xid \
+           FROM pg_catalog.pg_locks WHERE granted AND (mode = 'RowExclusiveLock' OR {is_mark}) \
+             AND database = (SELECT oid FROM pg_catalog.pg_database WHERE datname = current_database()) \
+         ), written AS (SELECT relation, xid FROM locks WHERE relation IS NOT NULL AND xid IS NOT NULL \
            UNION SELECT inhparent, xid FROM written JOIN pg_catalog.pg_inherits ON inhrelid = relation) \
-         SELECT (SELECT relname FROM pg_catalog.pg_class WHERE oid = relation AND relkind IN ('r', 'p')), xid FROM written",
-        locks(options)
+         SELECT (SELECT relname FROM pg_catalog.pg_class WHERE oid = relation AND relkind IN ('r', 'p')), xid FROM written"
     )
 }
 
-/// The statement that waits until none of `writers` locks one of the `rows` that probes have found.
-/// With `may_extend`, a longer `lock_timeout` of the session replaces the limit.
-pub(super) fn wait(
-    rows: &str,
-    writers: &BTreeSet<Xid>,
-    (limit, may_extend): (Duration, bool),
-    options: &Options,
-) -> String {
-    let writers: Vec<_> = writers.iter().map(Xid::to_string).collect();
-    format!(
-        include_str!("probe/wait.sql"),
-        rows = literal(rows.as_bytes()),
-        writers = writers.join(","),
-        limit_ms = limit.as_millis(),
-        may_extend = may_extend,
-        locks = locks(options),
-    )
+/// A wait until none of the `writers` locks one of the `rows` that probes have found.
+pub(super) struct RowWait<'a> {
+    pub(super) rows: &'a str,
+    pub(super) writers: &'a BTreeSet<Xid>,
+    pub(super) limit: Duration,
+    /// A longer `lock_timeout` of the session replaces the limit.
+    pub(super) may_extend: bool,
+}
+
+impl RowWait<'_> {
+    /// The statement and its parameters. It calls the function in `schema`, or else contains its body.
+    pub(super) fn statement(
+        &self,
+        schema: Option<&str>,
+        options: &Options,
+    ) -> (String, Vec<String>) {
+        let writers = Vec::from_iter(self.writers.iter().map(Xid::to_string));
+        let writers = format!("{{{}}}", writers.join(","));
+        let limit_ms = self.limit.as_millis().to_string();
+        let may_extend = self.may_extend.to_string();
+        if let Some(schema) = schema {
+            let call = format!(
+                "SELECT {schema}.accede_await_writers($1::text, $2::text[], $3::bigint, $4::boolean)"
+            );
+            return (
+                call,
+                vec![self.rows.to_owned(), writers, limit_ms, may_extend],
+            );
+        }
+        let block = format!(
+            "DO $$ DECLARE locked_rows text := {}; awaited text[] := '{writers}'; \
+             limit_ms bigint := {limit_ms}; may_extend boolean := {may_extend}; BEGIN {}; END $$",
+            literal(self.rows.as_bytes()),
+            options.wait_block
+        );
+        (block, Vec::new())
+    }
 }

@@ -87,10 +87,16 @@ impl Prepared {
 #[derive(Debug)]
 pub(super) enum Parsed {
     Client(Arc<Prepared>),
-    /// One of the proxy's recurring statements, whose name is a hash of its text.
+    /// One of the proxy's recurring statements, whose name always stands for the same text.
     Command,
-    /// A client's statement, with the column for its [evidence](super::evidence).
-    Evidence(Arc<Prepared>),
+    /// A client's statement with the column for its [evidence](super::evidence), or a probe for it.
+    Variant(
+        #[expect(
+            dead_code,
+            reason = "keeps the address that the name is made from in use"
+        )]
+        Arc<Prepared>,
+    ),
     /// Anything or nothing, for example because its Parse may have been skipped.
     Unknown,
 }
@@ -132,6 +138,15 @@ impl<L> Server<L> {
             frontend::QUERY,
             &[sql.as_bytes(), b"\0"],
         );
+    }
+
+    /// Notes a statement that the proxy is about to prepare with SQL, unless the session has it
+    /// already. Returns whether it has. A session on which that SQL fails must not be used again.
+    pub fn note_prepared(&mut self, name: &str) -> bool {
+        let before = self
+            .statements
+            .insert(name.as_bytes().into(), Parsed::Command);
+        matches!(before, Some(Parsed::Command))
     }
 
     /// The names of the prepared statements that meet a condition.

@@ -80,6 +80,8 @@ pub enum Kind {
     /// Nothing.
     #[default]
     Work,
+    /// A text without a statement, which drivers send as a ping.
+    Empty,
     /// COPY, after which the server may expect data.
     Copy,
     /// LOCK TABLE.

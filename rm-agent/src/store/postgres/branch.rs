@@ -66,7 +66,7 @@ pub(super) const IS_PREPARED: &str =
     "EXISTS (SELECT FROM pg_prepared_statements WHERE name = 'accede_undo_record')";
 
 /// The name of the prepared statement that inserts an XA branch's fence row.
-pub(super) const FENCE_STATEMENT: &str = "accede_xa_fence";
+pub const FENCE_STATEMENT: &str = "accede_xa_fence";
 
 /// The SQL that prepares the INSERT of an XA branch's fence row. It runs once per session, to save
 /// parsing the INSERT for each branch.

@@ -47,6 +47,8 @@ const SQL: &str = concat!(
     include_str!("../../../migrations/postgres/0011_accede_undecided.sql"),
     "\n",
     include_str!("../../../migrations/postgres/0012_accede_checkpoint.sql"),
+    "\n",
+    include_str!("../../../migrations/postgres/0013_accede_await_writers.sql"),
 );
 
 /// Creates the schema `accede_capture`, without capturing any table.
@@ -149,7 +151,8 @@ pub(crate) async fn other_roles(url: &str) -> Result<Vec<OtherRole>, Error> {
 /// Recognizes each release by an object that its migrations added.
 pub(crate) async fn outdated_migration(url: &str) -> Result<Option<i64>, Error> {
     const QUERY: &str = "
-SELECT CASE WHEN to_regproc('accede_take_checkpoint') IS NOT NULL THEN NULL
+SELECT CASE WHEN to_regproc('accede_await_writers') IS NOT NULL THEN NULL
+            WHEN to_regproc('accede_take_checkpoint') IS NOT NULL THEN 12
             WHEN to_regproc('accede_is_undecided') IS NOT NULL THEN 11
             WHEN to_regproc('accede_outbox_hold') IS NOT NULL THEN 10
             WHEN to_regproc('accede_outbox_order') IS NOT NULL THEN 7

@@ -109,7 +109,7 @@ impl<'a> ModelHost<'a> {
                 let server =
                     idle.unwrap_or_else(|| Server::new(Link::Session(world.open_session())));
                 world.global(xid).session = Some(server.pipe.link.session());
-                world.global(xid).branch = Some(Branch::new(server, "mark".to_owned(), *NOW));
+                world.global(xid).branch = Some(Branch::new(server, *NOW));
             }
             _ => {}
         }

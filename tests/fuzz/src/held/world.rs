@@ -5,7 +5,7 @@ use std::{
     sync::{Mutex, MutexGuard, PoisonError},
 };
 
-use accede_proxy_wire::held::{Branch, CLEAN_UP, Options, Server};
+use accede_proxy_wire::held::{Branch, Options, Server};
 
 use super::{
     client::{Client, Fate, Rows},
@@ -190,7 +190,8 @@ impl World {
             session.input.is_empty() && session.output.is_empty(),
             "a turn has ended too early"
         );
-        branch.server.send_query(&format!("{ending}; {CLEAN_UP}"));
+        let sql = format!("{ending}; {}", branch.clean_up());
+        branch.server.send_query(&sql);
         session
             .input
             .extend_from_slice(&branch.server.pipe.output.split());

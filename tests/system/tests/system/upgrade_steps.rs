@@ -10,12 +10,13 @@ use sqlx::{AssertSqlSafe, Database, Executor, MySqlPool, PgPool, Pool, SqlitePoo
 
 use crate::other_roles::schema;
 
-const SECTIONS: [&str; 5] = [
+const SECTIONS: [&str; 6] = [
     "From 30e0147",
     "From 9a19cc0",
     "From 74c5d9c8",
     "From f6d5d474",
     "From c7f6c48f",
+    "From 892e7a53",
 ];
 
 /// Applies the migrations of one release after the other. `releases` has the last migration of each
@@ -59,7 +60,7 @@ where
 async fn schema_check_recognizes_each_release_on_postgres() -> Result<()> {
     let url = postgres::database().await;
     let pool = PgPool::connect(&url).await?;
-    check_releases(&pool, &url, "postgres", &[2, 5, 7, 10, 11]).await
+    check_releases(&pool, &url, "postgres", &[2, 5, 7, 10, 11, 12]).await
 }
 
 #[tokio::test]

@@ -32,6 +32,7 @@ impl<H: Host> Connection<'_, H> {
                 self.complete(sql, "SET");
                 return Ok(());
             }
+            Kind::Empty => return self.ping(sql).await,
             Kind::ShowState => return Box::pin(self.show_state()).await,
             _ if self.is_plain() => self.enter(false).await?,
             _ => self.settle().await?,
@@ -78,6 +79,15 @@ impl<H: Host> Connection<'_, H> {
         if !self.is_plain() || sql.kind == Kind::DiscardAll {
             self.settle().await?;
         }
+        Ok(())
+    }
+
+    /// Between local transactions, a ping needs no branch, and its XID may well have ended.
+    async fn ping(&mut self, sql: &Arc<Sql>) -> Step {
+        if self.is_plain() || self.local.place.is_some() || self.local.status != Status::Idle {
+            self.enter(false).await?;
+        }
+        self.forward(sql);
         Ok(())
     }
 

@@ -38,7 +38,6 @@ impl<H: Host> Connection<'_, H> {
         // A rollback to the savepoint restores the settings of whoever came before.
         let has_settings =
             turn.server.settings.take() == Some(self.settings.version) && !is_other_client;
-        let mark = begins.then(|| turn.mark.clone());
         let has_advisory_locks = turn.has_advisory_locks;
         turn.is_in_use = true;
         self.servers.turn = Some(turn);
@@ -52,14 +51,15 @@ impl<H: Host> Connection<'_, H> {
             }
             self.servers.send_command("ROLLBACK", Effect::None);
         }
-        if let Some(mark) = mark {
+        if begins {
             let modes = Modes {
                 isolation: Some(level),
                 // The server's default stays in force: platforms use it to fence a former primary.
                 is_read_only: None,
             };
             self.servers.send_command(&modes.begin(), Effect::None);
-            self.servers.send_own(mark);
+            let signed_xid = xid.as_u64().cast_signed().to_string();
+            self.servers.send_call(self.options.mark, &[signed_xid]);
             self.send_timeouts();
         }
         self.servers.send_command(SAVEPOINT, Effect::None);
@@ -115,10 +115,9 @@ impl<H: Host> Connection<'_, H> {
                     .send_command(&format!("SET {TRANSACTION_TIMEOUT} = 0"), Effect::None);
             }
             // With SET, `pg_stat_statements` would get an entry for each value.
-            self.servers.send_own(format!(
-                "SELECT pg_catalog.set_config('{IDLE_TIMEOUT}', '{}', false)",
-                left.as_millis()
-            ));
+            let sql = format!("SELECT pg_catalog.set_config('{IDLE_TIMEOUT}', $1, false)");
+            self.servers
+                .send_call(&sql, &[left.as_millis().to_string()]);
         }
     }
 

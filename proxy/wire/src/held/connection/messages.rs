@@ -9,6 +9,7 @@ use super::{
     batch::Phase,
     local::{Local, Status, Turn},
     pipeline::{Effect, Owner},
+    reads::Source,
     send::{ALL_ROWS, NAME, NO_PARAMETERS},
     statements::Portal,
     work::Run,
@@ -191,7 +192,10 @@ impl<H: Host> Connection<'_, H> {
             if sql.kind == Kind::ShowState {
                 self.describe_control(&sql);
             }
-            if sql.kind.is_control() {
+            if sql.kind == Kind::Empty && self.local.status == Status::Failed {
+                // A server accepts this ping, but only as a Query.
+                self.reply(backend::EMPTY_QUERY_RESPONSE, &[], Effect::None);
+            } else if sql.kind.is_control() {
                 self.control(&sql).await?;
             } else {
                 self.run_as_query(&sql, number == count).await?;
@@ -238,7 +242,9 @@ impl<H: Host> Connection<'_, H> {
         if self.simple_read(sql).is_some() && Box::pin(self.answer_query(sql, is_last)).await? {
             return Ok(());
         }
-        let run = self.before_bind(sql, (NONE, NO_PARAMETERS), true).await?;
+        let run = self
+            .before_bind(sql, Source::Text, NO_PARAMETERS, true)
+            .await?;
         self.servers.send_parse(
             (b"", Parsed::Unknown),
             (&sql.text, NONE),
@@ -295,18 +301,20 @@ impl<H: Host> Connection<'_, H> {
             return Ok(());
         }
         let prepared = self.statements.get(name).cloned();
-        if let Some(prepared) = &prepared
+        let source = match &prepared {
+            None => Source::Text,
+            Some(prepared) if name.is_empty() => Source::Unnamed(prepared),
+            Some(prepared) => Source::Named(prepared),
+        };
+        if prepared.is_some()
             && portal.is_empty()
             && self.simple_read(&sql).is_some()
-            && Box::pin(self.answer_bind((significant(name), prepared), parameters)).await?
+            && Box::pin(self.answer_bind(&sql, source, parameters)).await?
         {
             return Ok(());
         }
-        let types = prepared
-            .as_ref()
-            .and_then(|prepared| prepared.types.as_deref());
         let run = self
-            .before_bind(&sql, (types.unwrap_or(NONE), parameters), portal.is_empty())
+            .before_bind(&sql, source, parameters, portal.is_empty())
             .await?;
         self.servers.ensure_prepared(name, &self.statements);
         self.servers

@@ -1,9 +1,11 @@
-//! Makes a read wait for the undecided writers of its rows, with the SQL of [`probe`]. The
+//! Makes a read wait for the undecided writers of its rows, with the SQL of [`probe`](crate::held::probe). The
 //! decisions on the way are in [`plan`].
 
 mod plan;
 #[cfg(test)]
 mod tests;
+
+use std::sync::Arc;
 
 pub(super) use self::plan::Situation;
 use self::plan::{Guard, Next, WaitPlace};
@@ -18,7 +20,11 @@ use super::{
 use crate::{
     Scope,
     doubt::NONE,
-    held::{Host, Isolation, Modes, Query, Sql, Undecided, probe, server::Parsed},
+    held::{
+        Host, Isolation, Modes, Query, Sql, Undecided,
+        probe::RowWait,
+        server::{Parsed, Prepared},
+    },
     message::{self, frontend::*},
 };
 
@@ -30,12 +36,40 @@ pub(super) const RELEASE_PROBE: &str = "RELEASE \"accede probe\"";
 #[derive(Clone, Copy)]
 pub(super) struct Read<'a> {
     pub(super) sql: &'a Sql,
-    /// The end of its Parse message.
-    pub(super) types: &'a [u8],
+    pub(super) source: Source<'a>,
     /// The end of its Bind message.
     pub(super) parameters: &'a [u8],
     /// It could run beside the held session.
     pub(super) only_reads: bool,
+}
+
+/// How the client has sent a statement.
+#[derive(Clone, Copy)]
+pub(super) enum Source<'a> {
+    /// In a Query, or under a name that it has not prepared.
+    Text,
+    /// As the unnamed prepared statement, or as one whose variants must not stay prepared.
+    Unnamed(&'a Arc<Prepared>),
+    /// As a named one, which it will probably run again.
+    Named(&'a Arc<Prepared>),
+}
+
+impl<'a> Source<'a> {
+    /// The server fixes a literal such as 'now' when it parses a statement. A probe that stayed
+    /// prepared longer than the client's statement could then search other rows.
+    pub(super) fn for_probes(self) -> Self {
+        match self {
+            Self::Named(prepared) if prepared.sql.text.contains(&b'\'') => Self::Unnamed(prepared),
+            source => source,
+        }
+    }
+
+    pub(super) fn prepared(self) -> Option<&'a Arc<Prepared>> {
+        match self {
+            Self::Text => None,
+            Self::Unnamed(prepared) | Self::Named(prepared) => Some(prepared),
+        }
+    }
 }
 
 /// What a probe may do.
@@ -87,10 +121,13 @@ impl<H: Host> Connection<'_, H> {
             if rows.is_empty() {
                 break;
             }
-            let left = deadline.saturating_duration_since(self.host.now());
-            let limit = (left, self.scope.current == Scope::Local);
-            self.wait(&probe::wait(&rows, &writers, limit, self.options))
-                .await?;
+            let wait = RowWait {
+                rows: &rows,
+                writers: &writers,
+                limit: deadline.saturating_duration_since(self.host.now()),
+                may_extend: self.scope.current == Scope::Local,
+            };
+            self.wait(&wait).await?;
             // After a writer has ended, the read may find other rows. Newer writers are left out,
             // or a busy row could never be read.
             undecided = self.host.undecided(self.host.now()).await;
@@ -146,6 +183,16 @@ impl<H: Host> Connection<'_, H> {
         read: Read<'_>,
         probing: Probing,
     ) -> Step<Check> {
+        let was_prepared = self.servers.has_variant(read.source, probe);
+        let result = self.try_probe(probe, read, probing).await?;
+        // A change to a table can outdate a prepared statement, and a function can deallocate it.
+        if was_prepared && !matches!(result, Check::Found(_) | Check::Locked) {
+            return self.try_probe(probe, read, probing).await;
+        }
+        Ok(result)
+    }
+
+    async fn try_probe(&mut self, probe: &[u8], read: Read<'_>, probing: Probing) -> Step<Check> {
         let has_savepoint = self.guard_probe();
         self.batch.check = Check::Probe {
             has_nowait: probing == Probing::LocksNowait,
@@ -153,18 +200,15 @@ impl<H: Host> Connection<'_, H> {
         if probing == Probing::Reads {
             self.servers.send_command(READ_ONLY, Effect::None);
         }
-        self.servers.send_parse(
-            (NAME, Parsed::Unknown),
-            (probe, read.types),
-            Owner::Probe,
-            Effect::None,
-        );
+        let name = self
+            .servers
+            .prepare_variant(read.source, probe, Owner::Probe);
         let values = message::parameter_values(read.parameters).unwrap_or_default();
         self.servers
             .send(CLOSE, &[b"P", NAME, b"\0"], Owner::Probe, Effect::None);
         self.servers.send(
             BIND,
-            &[NAME, b"\0", NAME, b"\0", values, NONE],
+            &[NAME, b"\0", &name, b"\0", values, NONE],
             Owner::Probe,
             Effect::None,
         );
@@ -177,6 +221,12 @@ impl<H: Host> Connection<'_, H> {
         self.servers.send(SYNC, &[], Owner::Nobody, Effect::None);
         self.settle().await?;
         let result = std::mem::take(&mut self.batch.check);
+        if !matches!(result, Check::Found(_) | Check::Locked) {
+            self.servers
+                .current()
+                .statements
+                .insert(name, Parsed::Unknown);
+        }
         if has_savepoint {
             if probing == Probing::Reads || !matches!(result, Check::Found(_)) {
                 self.servers.send_command(ROLL_BACK_PROBE, Effect::None);
@@ -187,9 +237,9 @@ impl<H: Host> Connection<'_, H> {
     }
 
     /// Runs the statement that waits.
-    async fn wait(&mut self, statement: &str) -> Step {
+    async fn wait(&mut self, wait: &RowWait<'_>) -> Step {
         if self.situation().wait_place() == WaitPlace::Inside || !self.suspend().await? {
-            self.servers.send_own(statement);
+            self.send_wait(wait);
             return self.settle().await;
         }
         let mut interlude = Local {
@@ -204,7 +254,7 @@ impl<H: Host> Connection<'_, H> {
         let suspended = std::mem::replace(&mut self.local, interlude);
         let mut waited = self.enter(false).await;
         if waited.is_ok() {
-            self.servers.send_own(statement);
+            self.send_wait(wait);
             waited = self.sync().await;
         }
         let left = self.roll_back_on_held().await;
@@ -216,5 +266,20 @@ impl<H: Host> Connection<'_, H> {
             self.local.fail();
         }
         left.and(waited)
+    }
+
+    fn send_wait(&mut self, wait: &RowWait<'_>) {
+        let catalog = self.host.catalog();
+        // Ordinary requests must keep working while Accede's functions are being removed.
+        let schema = catalog
+            .wait_schema
+            .as_deref()
+            .filter(|_| self.scope.xid().is_some());
+        let (statement, values) = wait.statement(schema, self.options);
+        if values.is_empty() {
+            self.servers.send_own(statement);
+        } else {
+            self.servers.send_call(&statement, &values);
+        }
     }
 }

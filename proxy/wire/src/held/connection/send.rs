@@ -5,14 +5,15 @@ use std::sync::Arc;
 use super::{
     Place, Servers, Statements,
     pipeline::{Effect, Owner, Sent},
+    reads::Source,
 };
 use crate::{
     doubt::NONE,
     held::{
         Host,
-        server::{Parsed, hashed_name},
+        server::{Name, Parsed, hashed_name},
     },
-    limits::MAX_COMMANDS,
+    limits::{MAX_COMMANDS, MAX_VARIANTS},
     message::{self, frontend::*},
     names::significant,
 };
@@ -86,6 +87,20 @@ impl<H: Host> Servers<H> {
         owner: Owner,
         effect: Effect,
     ) {
+        self.bind_statement(text, NO_PARAMETERS, recurs, owner.of_setup());
+        self.send(EXECUTE, &[self.own_name(), b"\0", ALL_ROWS], owner, effect);
+    }
+
+    /// Like [`send_command`](Self::send_command), for a statement with parameters.
+    pub(super) fn send_call(&mut self, text: &str, values: &[String]) {
+        let parameters = message::text_parameters(values);
+        self.bind_statement(text.as_bytes(), &parameters, self.is_held(), Owner::Proxy);
+        let execute = [self.own_name(), b"\0", ALL_ROWS];
+        self.send(EXECUTE, &execute, Owner::Proxy, Effect::None);
+    }
+
+    /// Makes the proxy's portal from a statement, and from the end of a Bind message.
+    fn bind_statement(&mut self, text: &[u8], parameters: &[u8], recurs: bool, setup: Owner) {
         let portal = self.own_name();
         let hashed = hashed_name(text);
         let statements = &self.current().statements;
@@ -97,7 +112,6 @@ impl<H: Host> Servers<H> {
         } else {
             (portal, Parsed::Unknown)
         };
-        let setup = owner.of_setup();
         if !is_prepared {
             self.send_parse(
                 (name, parsed),
@@ -109,11 +123,10 @@ impl<H: Host> Servers<H> {
         self.send(CLOSE, &[b"P", portal, b"\0"], setup.clone(), Effect::None);
         self.send(
             BIND,
-            &[portal, b"\0", name, b"\0", NO_PARAMETERS],
+            &[portal, b"\0", name, b"\0", parameters],
             setup,
             Effect::None,
         );
-        self.send(EXECUTE, &[portal, b"\0", ALL_ROWS], owner, effect);
     }
 
     /// Runs a statement of the proxy once.
@@ -154,15 +167,72 @@ impl<H: Host> Servers<H> {
         }
     }
 
+    /// Whether the server has kept this variant of a client's statement.
+    pub(super) fn has_variant(&mut self, source: Source<'_>, text: &[u8]) -> bool {
+        let found = self.current().statements.get(&variant_name(source, text));
+        matches!(found, Some(Parsed::Variant(_)))
+    }
+
+    /// Prepares a text that has the parameters of a client's statement, and returns its name. It
+    /// stays prepared if the client's statement does.
+    pub(super) fn prepare_variant(
+        &mut self,
+        source: Source<'_>,
+        text: &[u8],
+        owner: Owner,
+    ) -> Name {
+        let name = variant_name(source, text);
+        let parsed = match source {
+            Source::Named(_) if self.has_variant(source, text) => return name,
+            Source::Named(prepared) => {
+                self.limit_variants();
+                Parsed::Variant(Arc::clone(prepared))
+            }
+            Source::Text | Source::Unnamed(_) => Parsed::Unknown,
+        };
+        let types = source
+            .prepared()
+            .and_then(|prepared| prepared.types.as_deref());
+        let effect = Effect::Names(name.clone());
+        self.send_parse(
+            (&name, parsed),
+            (text, types.unwrap_or(NONE)),
+            owner,
+            effect,
+        );
+        name
+    }
+
+    /// Closes all variants once there are many. They outlive the clients' statements.
+    fn limit_variants(&mut self) {
+        let names = self.current().names(|name, parsed| match parsed {
+            Parsed::Variant(_) => true,
+            Parsed::Unknown => name.starts_with(b"accede "),
+            Parsed::Client(_) | Parsed::Command => false,
+        });
+        if names.len() >= MAX_VARIANTS {
+            for name in names {
+                self.send_close(&name, &Owner::Proxy);
+            }
+        }
+    }
+
     /// Closes the prepared statements of other clients, and those that this one has closed.
     pub(super) fn close_foreign_statements(&mut self, own: &Statements) {
         let foreign = self.current().names(|name, parsed| match parsed {
             Parsed::Client(found) => !own.get(name).is_some_and(|own| Arc::ptr_eq(own, found)),
-            Parsed::Command | Parsed::Evidence(_) => false,
+            Parsed::Command | Parsed::Variant(_) => false,
             Parsed::Unknown => name != NAME,
         });
         for name in foreign {
             self.send_close(&name, &Owner::Proxy);
         }
+    }
+}
+
+fn variant_name(source: Source<'_>, text: &[u8]) -> Name {
+    match source {
+        Source::Named(prepared) => hashed_name((Arc::as_ptr(prepared), text)),
+        Source::Text | Source::Unnamed(_) => NAME.into(),
     }
 }

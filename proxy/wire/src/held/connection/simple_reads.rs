@@ -10,17 +10,16 @@ use super::{
     batch::Check,
     local::Status,
     pipeline::{Effect, Owner},
-    reads::{RELEASE_PROBE, ROLL_BACK_PROBE},
+    reads::{RELEASE_PROBE, ROLL_BACK_PROBE, Source},
     send::{ALL_ROWS, NAME, NO_PARAMETERS},
 };
 use crate::{
-    doubt::NONE,
     held::{
         Access, Ended, Host, Select, Simple, Sql,
         evidence::{self, Verdict, Withheld},
-        server::{Name, Parsed, Prepared, hashed_name},
+        server::{Parsed, Prepared},
     },
-    limits::{MAX_EVIDENCE_ROWS, MAX_SIMPLE_READS},
+    limits::MAX_EVIDENCE_ROWS,
     message::{backend, frontend::*, string},
 };
 
@@ -33,8 +32,7 @@ const CLOSE_PORTAL: &[u8] = b"C\0\0\0\x06P\0";
 #[derive(Clone, Copy)]
 struct Request<'a> {
     sql: &'a Arc<Sql>,
-    /// The name and the prepared statement, in the extended protocol.
-    prepared: Option<(&'a [u8], &'a Arc<Prepared>)>,
+    source: Source<'a>,
     /// The end of its Bind message.
     parameters: &'a [u8],
     /// It is the last statement of its Query, or a Sync follows it.
@@ -80,7 +78,7 @@ impl<H: Host> Connection<'_, H> {
     pub(super) async fn answer_query(&mut self, sql: &Arc<Sql>, is_last: bool) -> Step<bool> {
         let request = Request {
             sql,
-            prepared: None,
+            source: Source::Text,
             parameters: NO_PARAMETERS,
             ends_batch: is_last,
         };
@@ -102,7 +100,8 @@ impl<H: Host> Connection<'_, H> {
     /// portal, so the messages that run it to its end must have arrived, and are answered too.
     pub(super) async fn answer_bind(
         &mut self,
-        (name, prepared): (&[u8], &Arc<Prepared>),
+        sql: &Arc<Sql>,
+        source: Source<'_>,
         parameters: &[u8],
     ) -> Step<bool> {
         let input = &self.client.pipe.input[..];
@@ -116,8 +115,8 @@ impl<H: Host> Connection<'_, H> {
         let is_described = described.is_some();
         let is_closed = closed.is_some();
         let request = Request {
-            sql: &prepared.sql,
-            prepared: Some((name, prepared)),
+            sql,
+            source,
             parameters,
             ends_batch: rest.first() == Some(&SYNC),
         };
@@ -156,7 +155,10 @@ impl<H: Host> Connection<'_, H> {
         let added_characters = String::from_utf8_lossy(&column).chars().count();
         self.batch.check = Check::Evidence(Withheld::new(ended, added_characters));
         let has_savepoint = self.guard_probe();
-        let name = self.prepare_with_evidence(request, &[before, &column, after].concat());
+        let text = [before, &column, after].concat();
+        let name = self
+            .servers
+            .prepare_variant(request.source, &text, Owner::Evidence);
         self.send_with_evidence(&name, &parameters, has_savepoint);
         let began = self.host.now();
         let settled = self.settle().await;
@@ -177,12 +179,13 @@ impl<H: Host> Connection<'_, H> {
             self.servers.send_command(ROLL_BACK_PROBE, Effect::None);
             self.servers.send_command(RELEASE_PROBE, Effect::None);
         }
-        let is_as_prepared = |(_, prepared): (_, &Arc<Prepared>)| {
+        let is_as_prepared = |prepared: &Arc<Prepared>| {
             // If a table has changed, the client's own statement fails as it should.
             prepared.is_described_by(&result.description)
         };
-        let is_usable =
-            |_: &_| result.verdict == Verdict::Free && request.prepared.is_none_or(is_as_prepared);
+        let is_usable = |_: &_| {
+            result.verdict == Verdict::Free && request.source.prepared().is_none_or(is_as_prepared)
+        };
         let Some(tag) = tag.filter(is_usable) else {
             return Ok(None);
         };
@@ -217,43 +220,6 @@ impl<H: Host> Connection<'_, H> {
         }
         self.check(request.sql)?;
         Ok(self.host.ended(self.own.unlocked_at).await)
-    }
-
-    /// Returns the name of the statement with evidence. It stays prepared if the client's does.
-    fn prepare_with_evidence(&mut self, request: Request<'_>, text: &[u8]) -> Name {
-        let mut name = Name::from(NAME);
-        let mut parsed = Parsed::Unknown;
-        let mut types = NONE;
-        if let Some((own_name, prepared)) = request.prepared {
-            types = prepared.types.as_deref().unwrap_or(NONE);
-            if !own_name.is_empty() {
-                name = hashed_name((self.id, own_name));
-                let found = self.servers.current().statements.get(&*name);
-                if matches!(found, Some(Parsed::Evidence(of)) if Arc::ptr_eq(of, prepared)) {
-                    return name;
-                }
-                self.limit_simple_reads();
-                parsed = Parsed::Evidence(Arc::clone(prepared));
-            }
-        }
-        let effect = Effect::Names(name.clone());
-        self.servers
-            .send_parse((&name, parsed), (text, types), Owner::Evidence, effect);
-        name
-    }
-
-    /// Closes the statements with evidence once there are many. They outlive the clients' statements.
-    fn limit_simple_reads(&mut self) {
-        let names = self.servers.current().names(|name, parsed| match parsed {
-            Parsed::Evidence(_) => true,
-            Parsed::Unknown => name.starts_with(b"accede "),
-            Parsed::Client(_) | Parsed::Command => false,
-        });
-        if names.len() >= MAX_SIMPLE_READS {
-            for name in names {
-                self.servers.send_close(&name, &Owner::Proxy);
-            }
-        }
     }
 
     fn is_read_in_autocommit(&self) -> bool {

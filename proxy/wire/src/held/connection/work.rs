@@ -7,7 +7,7 @@ use super::{
     checks::{unknown_setting, unsupported},
     local::Status,
     pipeline::{Effect, Owner},
-    reads::Read,
+    reads::{Read, Source},
 };
 use crate::{
     Scope,
@@ -30,12 +30,13 @@ pub(super) struct Run {
 }
 
 impl<H: Host> Connection<'_, H> {
-    /// Goes to the server for a statement, and sends what must precede it. `types` and
-    /// `parameters` are the ends of its Parse and Bind messages.
+    /// Goes to the server for a statement, and sends what must precede it. `parameters` is the
+    /// end of its Bind message.
     pub(super) async fn before_bind(
         &mut self,
         sql: &Arc<Sql>,
-        (types, parameters): (&[u8], &[u8]),
+        source: Source<'_>,
+        parameters: &[u8],
         is_unnamed: bool,
     ) -> Step<Run> {
         if sql.kind.names_statement() {
@@ -59,7 +60,7 @@ impl<H: Host> Connection<'_, H> {
         let only_reads = is_unnamed && sql.access == Access::Read;
         let read = Read {
             sql,
-            types,
+            source: source.for_probes(),
             parameters,
             only_reads,
         };

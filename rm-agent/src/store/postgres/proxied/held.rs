@@ -7,13 +7,14 @@ use accede_proto::{Xid, retryable};
 use bytes::Bytes;
 
 use super::{Proxied, waits};
+pub use crate::store::postgres::branch::FENCE_STATEMENT;
 use crate::{
     error::Error,
     limits,
     registrar::held::{self, End, HoldRequest, Holding, Order},
     store::{
         phase_two::finish::BranchKey,
-        postgres::{AtPool, connection::XaSession, xa::write_fence},
+        postgres::{AtPool, xa::execute_fence},
         transaction::{branch::left, commit_block::CommitBlock, outcome::Outcome},
         xa::name::of_branch,
     },
@@ -21,6 +22,14 @@ use crate::{
 
 /// Who holds a transaction's branch in this database.
 pub type Hold = held::Hold<HeldBranch>;
+
+/// The body of the function `accede_await_writers`, for a database that lacks it.
+#[must_use]
+pub fn wait_block() -> &'static str {
+    let migration = include_str!("../../../../migrations/postgres/0013_accede_await_writers.sql");
+    let body = migration.split("$$").nth(1);
+    body.expect("the migration has one function")
+}
 
 /// The response to an [`Order`].
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -124,14 +133,19 @@ impl HeldBranch {
     }
 
     /// The statements that carry out the order: one writes the fence row, and the other prepares or
-    /// commits. `begun` is when the response to BEGIN arrived.
+    /// commits. `begun` is when the response to BEGIN arrived. Unless the session
+    /// `has_fence_statement` already, the first one prepares it.
     ///
     /// # Errors
     /// The database cannot be reached or is not set up. The caller rolls back and votes no.
     ///
     /// # Panics
     /// If the branch was not ordered to prepare or to commit.
-    pub async fn ending(&self, begun: Instant) -> Result<[String; 2], Error> {
+    pub async fn ending(
+        &self,
+        begun: Instant,
+        has_fence_statement: bool,
+    ) -> Result<[String; 2], Error> {
         let (pool, holding) = (&self.pool, &self.holding);
         let key = BranchKey {
             xid: holding.xid,
@@ -151,7 +165,7 @@ impl HeldBranch {
             other => panic!("a held branch has no statements for the order {other:?}"),
         };
         let table = known.fence_table(pool).await?;
-        let fence = write_fence(table, key, pool.resource(), XaSession::Unknown, left);
+        let fence = execute_fence(table, key, pool.resource(), has_fence_statement, left);
         Ok([fence, last])
     }
 

@@ -24,7 +24,7 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-pub use self::mark::{IS_MARK, mark};
+pub use self::mark::{IS_MARK, MARK};
 use super::Proxied;
 use crate::{clock, limits, store::postgres::AtPool};
 

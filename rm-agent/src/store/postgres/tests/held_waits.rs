@@ -9,7 +9,7 @@ use sqlx::{AssertSqlSafe, Connection as _, PgConnection};
 use super::{Fixture, unprivileged, xid};
 use crate::store::{
     phase_two::finish::BranchKey,
-    postgres::proxied::waits::{mark, snapshot},
+    postgres::proxied::waits::{MARK, snapshot},
     xa::name,
 };
 
@@ -23,7 +23,8 @@ fn update(id: u32) -> String {
 /// Begins a transaction under an application name, marked if it has an XID, and runs `sql` in it.
 async fn begin(f: &Fixture, name: &str, xid: Option<Xid>, sql: &str) -> PgConnection {
     let mut connection = PgConnection::connect(&f.url).await.expect("a connection");
-    let mark = xid.map(mark).unwrap_or_default();
+    let mark = xid.map(|xid| MARK.replace("$1", &xid.as_u64().to_string()));
+    let mark = mark.unwrap_or_default();
     let sql = format!("SET application_name = '{name}'; BEGIN; {mark}; {sql}");
     let ran = sqlx::raw_sql(AssertSqlSafe(sql)).execute(&mut connection);
     ran.await.expect("the statements succeed");

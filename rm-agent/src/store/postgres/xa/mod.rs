@@ -10,7 +10,7 @@ use sqlx::Row as _;
 use tokio::sync::OnceCell;
 
 pub(in crate::store) use open::Local;
-pub(super) use prepare::{explain, has_written, prepare, write_fence};
+pub(super) use prepare::{execute_fence, explain, has_written, prepare, write_fence};
 
 use super::{AtPool, start_check};
 use crate::{

@@ -115,18 +115,33 @@ pub(in crate::store::postgres) fn write_fence(
     session: XaSession,
     left: Duration,
 ) -> String {
+    if let XaSession::Known { fence_prepared, .. } = session {
+        return execute_fence(table, key, resource, fence_prepared, left);
+    }
+    format!(
+        "INSERT INTO {table} (xid, branch_id, status, resource, created) \
+         VALUES ({}, {}, {COMMITTED}, {}, {})",
+        key.xid_column(),
+        key.branch_column(),
+        Postgres::text(resource),
+        in_time(left)
+    )
+}
+
+/// The SQL that writes the fence with a prepared statement, and first prepares that if necessary.
+pub(in crate::store::postgres) fn execute_fence(
+    table: &str,
+    key: BranchKey,
+    resource: &str,
+    is_prepared: bool,
+    left: Duration,
+) -> String {
     let (xid, branch) = (key.xid_column(), key.branch_column());
     let resource = Postgres::text(resource);
-    let prepare = match session {
-        XaSession::Unknown => {
-            return format!(
-                "INSERT INTO {table} (xid, branch_id, status, resource, created) \
-                 VALUES ({xid}, {branch}, {COMMITTED}, {resource}, {})",
-                in_time(left)
-            );
-        }
-        XaSession::Known { fence_prepared, .. } if fence_prepared => String::new(),
-        XaSession::Known { .. } => prepare_fence(table, COMMITTED),
+    let prepare = if is_prepared {
+        String::new()
+    } else {
+        prepare_fence(table, COMMITTED)
     };
     format!(
         "{prepare}EXECUTE {FENCE_STATEMENT}({xid}, {branch}, {resource}, '{} ms')",

@@ -35,6 +35,13 @@ const SCRIPTS: &[(&str, &[Step])] = &[
         |c| ready(c.query("DO $$ BEGIN RAISE NOTICE 'a; COMMIT'; END $$; /* ; */ SELECT ';'")),
         |c| ready(c.query("COMMIT; ROLLBACK; BEGIN; BEGIN; END")),
     ]),
+    ("a ping in a failed transaction", &[
+        |c| ready(c.query("BEGIN; SAVEPOINT p; SELECT 1 / 0")),
+        |c| ready(c.query(";")),
+        |c| ready(c.query("ROLLBACK TO p; SELECT 1; RELEASE p; SELECT 1 / 0")),
+        |c| ready(c.query("-- ping")),
+        |c| ready(c.query("ROLLBACK")),
+    ]),
     ("a simple query is skipped after an error, up to the Sync", &[
         |c| ready(c.query("BEGIN; SAVEPOINT p")),
         |c| ready(c.parse("", "SELECT 1 / 0").execute("").query("RELEASE p").sync()),

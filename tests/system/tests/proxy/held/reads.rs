@@ -373,3 +373,82 @@ async fn read_waits_for_a_multixact_that_has_the_number_of_the_rows_creator() ->
     }
     Ok(())
 }
+
+/// An UPDATE that has waited for its row leaves the same trace as this FOR UPDATE.
+#[tokio::test]
+async fn read_of_a_row_that_its_own_transaction_has_locked_and_updated_runs_once() -> Result<()> {
+    let mut s = Service::new(FLAGS).await?;
+    s.direct.ok(&[ROWS]).await?;
+    let (mut local, backend) = local_client(&s).await?;
+    let scans = "TABLE scans";
+    let view = "CREATE VIEW scans AS SELECT seq_scan + idx_scan FROM pg_stat_xact_user_tables \
+        WHERE relname = 't'";
+    s.direct.ok(&[view]).await?;
+    for read in [
+        "SELECT n FROM t WHERE id = 1",
+        "SELECT sum(n) FROM t WHERE id = 1",
+    ] {
+        until_evidence(&mut s, (&mut local, &backend), read).await?;
+        let xid = s.f.begin().await?;
+        let mut branch = s.proxy.app_in(xid).await?;
+        let writes = [
+            "BEGIN",
+            "SELECT FROM t WHERE id = 1 FOR UPDATE",
+            "UPDATE t SET n = 5 WHERE id = 1",
+        ];
+        branch.ok(&writes).await?;
+        let before: u32 = branch.value(scans).await?.parse()?;
+        branch.ok(&[read; 10]).await?;
+        let after: u32 = branch.value(scans).await?.parse()?;
+        assert_eq!(after - before, 10, "{read}");
+        s.f.roll_back(xid).await?;
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn read_waits_with_the_function_of_the_newest_migration_and_without_it() -> Result<()> {
+    for (change, statement) in [
+        ("", "SELECT public.accede_await_writers("),
+        ("DROP FUNCTION accede_await_writers", "DO "),
+        (
+            "REVOKE ALL ON FUNCTION accede_await_writers FROM PUBLIC",
+            "DO ",
+        ),
+    ] {
+        let mut s = Service::new(FLAGS).await?;
+        s.direct.ok(&[ROWS]).await?;
+        let writer = s.f.begin().await?;
+        let write = "UPDATE t SET n = 7 WHERE id = 1";
+        s.proxy.app_in(writer).await?.ok(&[write]).await?;
+        s.direct.ok(&[change]).await?;
+        let mut reader = s.proxy.app_in(s.f.begin().await?).await?;
+        reader.query("SELECT n FROM t WHERE id = 1").send().await?;
+        let is_waiting = format!("wait_event_type = 'Lock' AND query LIKE '{statement}%'");
+        s.f.session(&is_waiting).await?;
+        s.f.commit(writer).await?;
+        let answer = reader.answer().await?;
+        assert!(answer.contains("row 7"), "{change}: {answer}");
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn prepared_read_still_waits_after_a_function_has_deallocated_its_probe() -> Result<()> {
+    let mut s = Service::new(FLAGS).await?;
+    s.direct.ok(&[ROWS]).await?;
+    let mut writer = s.proxy.app_in(s.f.begin().await?).await?;
+    writer.ok(&["UPDATE t SET n = 7 WHERE id = 1"]).await?;
+    let (mut local, _) = local_client(&s).await?;
+    local.parse("read", "SELECT n FROM t WHERE id = 1 OFFSET 0");
+    response(&s.f, local.sync()).await?;
+    let deallocate = "DO $$ BEGIN EXECUTE (SELECT format('DEALLOCATE %I', name) \
+        FROM pg_prepared_statements WHERE statement LIKE 'WITH accede_read%'); END $$";
+    for _ in 0..2 {
+        let found = response(&s.f, local.execute("read").sync()).await?;
+        assert!(found.contains("C57014"), "{found}");
+        // This fails unless the probe has stayed prepared.
+        local.ok(&[deallocate]).await?;
+    }
+    Ok(())
+}

@@ -24,7 +24,7 @@ fn plan(change: fn(&mut State)) -> Plan {
             has_work: true,
             ..Local::default()
         },
-        branch: Branch::new(Server::new(()), Default::default(), deadline),
+        branch: Branch::new(Server::new(()), deadline),
         catalog: Catalog::default(),
         options: Options {
             commits_last: false,
@@ -35,7 +35,9 @@ fn plan(change: fn(&mut State)) -> Plan {
             has_level: true,
             copied_settings: Vec::new(),
             has_written: "",
+            mark: "",
             is_mark: "",
+            wait_block: "",
         },
         is_settled: true,
         is_work_known: false,
