@@ -2,9 +2,7 @@
 
 mod comparison;
 mod dtm;
-pub(crate) mod peers;
 mod seata;
-pub(crate) mod seata_on_store;
 mod servers;
 
 use std::path::Path;
@@ -57,14 +55,13 @@ pub(crate) async fn run(options: &Options, accede: &Path, json: bool) -> anyhow:
     comparison.prepare().await?;
     let mut all = Vec::new();
     for &workload in &options.workload {
-        let mut loads = vec![(Server::accede(accede).await?, workload)];
+        let mut servers = vec![Server::accede(accede).await?];
         let other = match workload {
             Workload::SeataAt | Workload::SeataTcc => comparison.seata().await?,
             Workload::DtmSaga | Workload::DtmTcc => comparison.dtm().await?,
-            Workload::AccedeAt => None,
         };
-        loads.extend(other.map(|server| (server, workload)));
-        all.extend(comparison.run(loads).await?);
+        servers.extend(other);
+        all.extend(comparison.run(servers, workload).await?);
     }
     report::print(&all, json)
 }

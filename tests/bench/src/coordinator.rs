@@ -1,6 +1,6 @@
 //! Runs the coordinator under test: the real daemon, in its own process.
 
-use std::{path::Path, sync::LazyLock, time::Duration};
+use std::{path::Path, time::Duration};
 
 use accede_proto::{
     header,
@@ -113,7 +113,8 @@ impl Coordinator {
     ) -> anyhow::Result<Vec<Self>> {
         let mut all = Vec::new();
         for _ in 0..count {
-            let instance = Self::spawn_instance(program, signal, url)?;
+            let name = format!("127.0.0.1:{}", free_port());
+            let instance = Self::spawn(&[], program, signal, &["--store", url, "--name", &name])?;
             all.push(instance.wait_for_leader().await?);
         }
         let leader = &all[0];
@@ -128,12 +129,6 @@ impl Coordinator {
         };
         leader.wait_until(knows_all).await?;
         Ok(all)
-    }
-
-    /// Starts one instance on the store at `url`, without waiting for it.
-    pub(crate) fn spawn_instance(program: &Path, signal: &str, url: &str) -> anyhow::Result<Self> {
-        let name = format!("127.0.0.1:{}", free_port());
-        Self::spawn(&[], program, signal, &["--store", url, "--name", &name])
     }
 
     fn spawn(
@@ -188,10 +183,7 @@ impl Coordinator {
     ///
     /// # Errors
     /// Fails after the time that a start may take, with the last error and the coordinator's output.
-    pub(crate) async fn wait_until(
-        &self,
-        check: impl AsyncFn() -> anyhow::Result<()>,
-    ) -> anyhow::Result<()> {
+    async fn wait_until(&self, check: impl AsyncFn() -> anyhow::Result<()>) -> anyhow::Result<()> {
         let until = clock::now() + START_TIMEOUT;
         while let Err(problem) = check().await {
             if clock::now() >= until {
@@ -203,13 +195,6 @@ impl Coordinator {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
         Ok(())
-    }
-
-    /// Fails unless `/readyz` succeeds.
-    pub(crate) async fn check_ready(&self) -> anyhow::Result<()> {
-        static HTTP: LazyLock<reqwest::Client> = LazyLock::new(reqwest::Client::new);
-        let response = HTTP.get(format!("{}/readyz", self.address)).send().await?;
-        Ok(response.error_for_status().map(drop)?)
     }
 
     /// Returns the leader's status.
@@ -229,7 +214,7 @@ impl Coordinator {
     ///
     /// # Errors
     /// Fails if the coordinator does not respond.
-    pub(crate) async fn local_status(&self) -> anyhow::Result<CoordinatorStatus> {
+    async fn local_status(&self) -> anyhow::Result<CoordinatorStatus> {
         let mut request = tonic::Request::new(GetStatusRequest {});
         request
             .metadata_mut()

@@ -6,6 +6,7 @@ mod child;
 mod clock;
 mod compat;
 mod coordinator;
+mod locks;
 mod messages;
 mod network_namespace;
 mod orders;
@@ -14,7 +15,6 @@ mod proxy;
 mod quiet;
 mod repeat;
 mod report;
-mod services;
 mod store;
 mod tc;
 
@@ -47,27 +47,17 @@ struct Arguments {
 enum Command {
     /// Measure whole orders through three services: plain SQL, XA by hand, Accede and Seata.
     Orders(orders::Options),
-    /// Draw latency against rate from the JSON of `orders`, as SVG on stdout.
-    Chart {
-        /// Files with the output of `orders --json`.
-        #[arg(required = true)]
-        files: Vec<PathBuf>,
-    },
     /// Measure the coordinator with durable two-branch transactions over the network.
     Tc(tc::Options),
-    /// Compare a Raft cluster and a log in PostgreSQL with a single node, and with Seata.
+    /// Compare a Raft cluster and a log in PostgreSQL with a single node.
     Cluster(tc::cluster::Options),
-    /// Measure the console's page latency and the cost of its viewers.
-    Console(tc::console::Options),
     /// Measure messages: written to a database, relayed, and delivered through the coordinator.
     Messages(messages::Options),
     /// Compare the Seata and DTM listeners with the original servers.
     #[command(alias = "doors")]
     Compat(compat::Options),
-    /// Run the same transaction on Accede, Seata and DTM, each through its own protocol.
-    Peers(compat::peers::Options),
-    /// Compare locks with Redis and ZooKeeper and ids with UUIDs, and measure the gateway layer.
-    Services(services::Options),
+    /// Compare named locks with those of Redis and ZooKeeper.
+    Locks(locks::Options),
     /// Compare AT branches with plain and hand-written transactions on a temporary database.
     At(at::Options),
     /// Compare the proxy with PgBouncer or a TCP relay and with the Rust library, and measure its
@@ -76,12 +66,6 @@ enum Command {
     /// Run one service of the shop; started by `orders`.
     #[command(hide = true)]
     Shop(orders::service::Options),
-    /// Run the echo server; started by `tc`.
-    #[command(hide = true)]
-    Echo {
-        /// Address to listen on.
-        address: SocketAddr,
-    },
     /// Run the TCP relay; started by `proxy`.
     #[command(hide = true)]
     Relay {
@@ -95,17 +79,13 @@ enum Command {
 fn main() -> ExitCode {
     let arguments = Arguments::parse();
     let mut runtime = match arguments.command {
-        // The load generators, the echo server and the relay use one thread, like the daemon and
-        // the proxy, so that they take no more of the machine than they need.
+        // The load generators and the relay use one thread, like the daemon and the proxy, so
+        // that they take no more of the machine than they need.
         Command::Tc(_)
         | Command::Orders(_)
-        | Command::Chart { .. }
         | Command::Cluster(_)
-        | Command::Console(_)
         | Command::Compat(_)
-        | Command::Peers(_)
-        | Command::Services(_)
-        | Command::Echo { .. }
+        | Command::Locks(_)
         | Command::Relay { .. } => tokio::runtime::Builder::new_current_thread(),
         // Benchmarks that act as a service use one thread per core, as a service would.
         Command::At(_) | Command::Proxy(_) | Command::Messages(_) | Command::Shop(_) => {
@@ -136,25 +116,15 @@ async fn run(arguments: &Arguments) -> anyhow::Result<()> {
         Command::Cluster(options) => {
             tc::cluster::run(options, &accede(arguments)?, arguments.json).await
         }
-        Command::Console(options) => {
-            tc::console::run(options, &accede(arguments)?, arguments.json).await
-        }
         Command::Messages(options) => {
             messages::run(options, &accede(arguments)?, arguments.json).await
         }
         Command::Compat(options) => compat::run(options, &accede(arguments)?, arguments.json).await,
-        Command::Peers(options) => {
-            compat::peers::run(options, &accede(arguments)?, arguments.json).await
-        }
-        Command::Services(options) => {
-            services::run(options, &accede(arguments)?, arguments.json).await
-        }
+        Command::Locks(options) => locks::run(options, &accede(arguments)?, arguments.json).await,
         Command::At(options) => at::run(options, &accede(arguments)?, arguments.json).await,
         Command::Proxy(options) => proxy::run(options, &accede(arguments)?, arguments.json).await,
         Command::Orders(options) => orders::run(options, &accede(arguments)?, arguments.json).await,
-        Command::Chart { files } => orders::chart::draw(files),
         Command::Shop(options) => orders::service::run(options).await,
-        Command::Echo { address } => tc::echo(*address).await,
         Command::Relay { address, server } => proxy::relay::run(*address, *server).await,
     }
 }

@@ -1,10 +1,7 @@
-//! `messages`: measures the path from the local transaction to the subscriber, and each stage
-//! separately.
+//! `messages`: measures the path from the local transaction to the subscriber.
 
 mod body;
-mod deliver;
 mod fixture;
-mod idle;
 mod paced;
 mod publish;
 mod relay;
@@ -35,17 +32,10 @@ machine. Results are medians over rounds.
 Workloads, and what the load column (at_once in JSON) counts in each:
   publish   tasks that change a random row and write a message in one local transaction. per_s counts
             transactions; beside_per_s is the same without a message. Nothing is relayed meanwhile
-  keyed     the same with a key, whose place in the order the table draws again at the commit
   relay     per_s counts messages that the agent relays from a table of 100,000; beside_per_s is a
             hand-written relay that uses SELECT FOR UPDATE SKIP LOCKED
-  blocked   the agent as in relay, behind a million messages of a topic without a subscriber;
-            beside_per_s is the same without those
   paced     publish transactions per second. Latency is from before the local transaction until the
-            subscriber receives the message
-  inserted  the same with only a plain SQL INSERT of the message, which does not notify the agent
-  deliver   messages in flight through the coordinator only: published, durable and delivered. Latency
-            starts at the publish request
-  idle      cpu_percent is the share of one core used by an idle agent and its database sessions";
+            subscriber receives the message";
 
 /// The options of `messages`.
 #[derive(Debug, Args)]
@@ -62,10 +52,6 @@ pub(crate) struct Options {
     #[arg(long, value_delimiter = ',', default_values_t = [100, 1000, 5000],
           value_parser = clap::value_parser!(u64).range(16..=100_000))]
     pace: Vec<u64>,
-    /// Messages in flight through the coordinator; one result row per value.
-    #[arg(long, value_delimiter = ',', default_values_t = [1, 64, 1024],
-          value_parser = clap::value_parser!(u64).range(1..=8192))]
-    in_flight: Vec<u64>,
     /// Rounds per result row; the median is reported.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=100))]
     rounds: u32,
@@ -92,13 +78,8 @@ impl Options {
 #[serde(rename_all = "lowercase")]
 enum Workload {
     Publish,
-    Keyed,
     Relay,
-    Blocked,
     Paced,
-    Inserted,
-    Deliver,
-    Idle,
 }
 
 #[derive(Debug, Serialize)]
@@ -110,7 +91,6 @@ struct Figures {
     ratio: Option<f64>,
     p50_us: Option<f64>,
     p99_us: Option<f64>,
-    cpu_percent: Option<f64>,
 }
 
 impl Row for Figures {
@@ -123,7 +103,6 @@ impl Row for Figures {
             "ratio",
             "p50 µs",
             "p99 µs",
-            "CPU %",
         ]
     }
 
@@ -140,7 +119,6 @@ impl Row for Figures {
             exact(self.ratio),
             whole(self.p50_us),
             whole(self.p99_us),
-            exact(self.cpu_percent),
         ]
     }
 }
@@ -155,7 +133,6 @@ impl Figures {
             ratio: None,
             p50_us: None,
             p99_us: None,
-            cpu_percent: None,
         }
     }
 
@@ -211,32 +188,18 @@ impl Round {
 /// Fails if the database or the coordinator does not start, or if a message is refused.
 pub(crate) async fn run(options: &Options, accede: &Path, json: bool) -> anyhow::Result<()> {
     let mut rows = Vec::new();
-    for workload in [Workload::Publish, Workload::Keyed]
-        .into_iter()
-        .filter(|one| options.wants(*one))
-    {
+    if options.wants(Workload::Publish) {
         let folder = TempDir::with_prefix("accede-bench-")?;
         let max_wait = Duration::from_secs(options.wait_for_quiet);
         let mut gate = DiskGate::new(folder.path(), max_wait).await?;
-        rows.extend(publish::rows(options, accede, workload, &mut gate).await?);
+        rows.extend(publish::rows(options, accede, &mut gate).await?);
         gate.summary();
     }
     if options.wants(Workload::Relay) {
         rows.extend(relay::rows(options, accede).await?);
     }
-    if options.wants(Workload::Blocked) {
-        rows.push(relay::blocked(options, accede).await?);
-    }
-    for workload in [Workload::Paced, Workload::Inserted] {
-        if options.wants(workload) {
-            rows.extend(paced::rows(options, accede, workload).await?);
-        }
-    }
-    if options.wants(Workload::Deliver) {
-        rows.extend(deliver::rows(options, accede).await?);
-    }
-    if options.wants(Workload::Idle) {
-        rows.push(idle::row(options, accede).await?);
+    if options.wants(Workload::Paced) {
+        rows.extend(paced::rows(options, accede).await?);
     }
     report::print(&rows, json)
 }

@@ -2,7 +2,6 @@
 //! its own database server.
 
 mod books;
-pub(crate) mod chart;
 mod figures;
 mod front;
 mod hand_written;
@@ -58,8 +57,7 @@ Examples:
   ./dev bench orders --way held,at-proxy --workload order,five-commits --rates 10 --seconds 3 --rounds 5
   ./dev bench orders --way at --rows hot --declined 10
   ./dev bench orders --way held,at-proxy,at --workload read-first --rates 10 --seconds 3 --rounds 5
-  ./dev bench orders --workload order,new-order --rows uniform,hot --warm-up 180 --json > orders.json
-  ./dev bench chart orders.json > orders.svg";
+  ./dev bench orders --workload order,new-order --rows uniform,hot --warm-up 180 --json";
 
 /// The options of `orders`.
 #[derive(Debug, Args)]

@@ -18,7 +18,7 @@ const SETTINGS: [&str; 4] = [
 pub(crate) struct Store {
     pub(crate) running: Running,
     /// Like `127.0.0.1:5432`. The user `postgres` needs no password.
-    pub(crate) address: String,
+    address: String,
 }
 
 impl Store {
@@ -49,7 +49,7 @@ impl Store {
         Ok(self.url(database))
     }
 
-    pub(crate) async fn execute(&self, database: &str, sql: &str) -> anyhow::Result<()> {
+    async fn execute(&self, database: &str, sql: &str) -> anyhow::Result<()> {
         let mut connection = PgConnection::connect(&self.url(database)).await?;
         let done = sqlx::raw_sql(AssertSqlSafe(sql.to_owned()))
             .execute(&mut connection)

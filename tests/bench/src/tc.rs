@@ -1,33 +1,22 @@
-//! `tc`: measures durable two-branch transactions over the network, and the upper bounds that
-//! messaging alone and log appends alone set for them.
+//! `tc`: measures durable two-branch transactions over the network.
 
-mod appends;
 pub(crate) mod cluster;
-pub(crate) mod console;
-mod echo;
 mod ids;
-pub(crate) mod load;
+mod load;
 pub(crate) mod outbox;
 
-use std::{
-    net::{Ipv4Addr, SocketAddr},
-    path::{Path, PathBuf},
-    time::Duration,
-};
+use std::{path::Path, time::Duration};
 
-use accede_tests::daemon::free_port;
 use anyhow::Context as _;
 use clap::Args;
 use serde::Serialize;
 use tempfile::TempDir;
 
 use crate::{
-    child::Running,
     coordinator::Coordinator,
     quiet::DiskGate,
     report::{self, Row, Sample, median, progress, rounded},
 };
-pub(crate) use echo::run as echo;
 use load::Load;
 
 /// HTTP/2 flow-control window of a stream, as the coordinator and its clients set it.
@@ -38,8 +27,6 @@ pub(crate) const CONNECTION_WINDOW_BYTES: u32 = 16 * 1024 * 1024;
 pub(crate) const READ_CHUNK: usize = 256;
 /// How long the load runs before measuring starts.
 const WARM_UP: Duration = Duration::from_millis(500);
-/// How long the echo server may take to start.
-const ECHO_START_TIMEOUT: Duration = Duration::from_secs(10);
 /// The maximum value of `--in-flight`.
 const MAX_IN_FLIGHT: u64 = 8192;
 
@@ -80,18 +67,10 @@ this machine.
   messages_per_transaction      messages sent and received, on both streams
   log_entries_per_transaction   log entries; each holds all commands that arrived while the previous
                                 one was being written
-  echo_messages_per_s           the same messages, sent and received, against a stateless server in
-                                its own process that responds immediately
-  log_entries_per_s             the same bytes appended to the same log with group commit and the same
-                                number of waiters, without the coordinator or the network; 4 entries
-                                per transaction (two registrations, commit, finish)
-  share_of_limit                transactions_per_s divided by the tighter limit: the smaller of
-                                echo_messages_per_s / messages_per_transaction and
-                                log_entries_per_s / 4
   idle_mb, loaded_mb            the coordinator's resident memory before and after all rounds (Linux)
 
-The three measurements alternate, and results are medians over rounds. Rounds in which a measurement
-started on a noisy disk are used only if there are no others.";
+Results are medians over rounds. Rounds that started on a noisy disk are used only if there are no
+others.";
 
 #[derive(Debug, Serialize)]
 struct Figures {
@@ -105,9 +84,6 @@ struct Figures {
     forced_writes_per_transaction: f64,
     messages_per_transaction: f64,
     log_entries_per_transaction: f64,
-    echo_messages_per_s: f64,
-    log_entries_per_s: f64,
-    share_of_limit: f64,
     idle_mb: Option<f64>,
     loaded_mb: Option<f64>,
 }
@@ -125,9 +101,6 @@ impl Row for Figures {
             "fsyncs each",
             "messages each",
             "log entries each",
-            "echo messages/s",
-            "log entries/s",
-            "share of limit",
             "MB idle",
             "MB loaded",
         ]
@@ -146,30 +119,24 @@ impl Row for Figures {
             format!("{:.3}", self.forced_writes_per_transaction),
             format!("{:.2}", self.messages_per_transaction),
             format!("{:.3}", self.log_entries_per_transaction),
-            format!("{:.0}", self.echo_messages_per_s),
-            format!("{:.0}", self.log_entries_per_s),
-            format!("{:.2}", self.share_of_limit),
             whole(self.idle_mb),
             whole(self.loaded_mb),
         ]
     }
 }
 
-/// One round's measurements of the coordinator, the echo server and the log alone.
+/// One round's measurements of the coordinator and the disk.
 #[derive(Clone, Copy)]
 struct Round {
     noisy: bool,
     coordinator: Measured,
     fsyncs_per_s: f64,
-    echo_messages_per_s: f64,
-    log_entries_per_s: f64,
 }
 
 /// The results of one run of the load generator.
 #[derive(Clone, Copy)]
 struct Measured {
     transactions_per_s: f64,
-    messages_per_s: f64,
     messages_each: f64,
     p50_us: f64,
     p99_us: f64,
@@ -188,7 +155,6 @@ pub(crate) async fn run(options: &Options, accede: &Path, json: bool) -> anyhow:
     let folder = TempDir::with_prefix("accede-bench-")?;
     let max_wait = Duration::from_secs(options.wait_for_quiet);
     let mut gate = DiskGate::new(folder.path(), max_wait).await?;
-    let (echo_address, echo_server) = start_echo().await?;
     let mut rows = Vec::new();
     for &in_flight in &options.in_flight {
         let concurrency = usize::try_from(in_flight).context("too many transactions in flight")?;
@@ -196,7 +162,7 @@ pub(crate) async fn run(options: &Options, accede: &Path, json: bool) -> anyhow:
         let resident_mb = || coordinator.running.resident_mb().ok().map(rounded);
         let (idle_mb, mut rounds) = (resident_mb(), Vec::new());
         for round in 1..=options.rounds {
-            let mut noisy = gate.wait().await?;
+            let noisy = gate.wait().await?;
             let fsyncs_per_s = gate.last;
             let time = Duration::from_secs(options.seconds);
             let measured = with_load(
@@ -207,20 +173,14 @@ pub(crate) async fn run(options: &Options, accede: &Path, json: bool) -> anyhow:
             )
             .await;
             let measured = measured.with_context(|| coordinator.tail())?;
-            let echoed = with_load(&echo_address, concurrency, time / 2, &[]).await?;
-            noisy |= gate.wait().await?;
-            let appended = appends::measure(concurrency, time / 2).await?;
             progress(format!(
-                "tc, {in_flight} in flight, round {round} of {}: {:.0} transactions/s, echo {:.0} \
-                 messages/s, log {appended:.0} entries/s",
-                options.rounds, measured.transactions_per_s, echoed.messages_per_s
+                "tc, {in_flight} in flight, round {round} of {}: {:.0} transactions/s",
+                options.rounds, measured.transactions_per_s
             ));
             rounds.push(Round {
                 noisy,
                 coordinator: measured,
                 fsyncs_per_s,
-                echo_messages_per_s: echoed.messages_per_s,
-                log_entries_per_s: appended,
             });
         }
         rows.push(Figures {
@@ -230,24 +190,8 @@ pub(crate) async fn run(options: &Options, accede: &Path, json: bool) -> anyhow:
         });
         coordinator.stop().await?;
     }
-    echo_server.stop().await?;
     gate.summary();
     report::print(&rows, json)
-}
-
-/// Starts this program's echo server in a separate process.
-async fn start_echo() -> anyhow::Result<(String, Running)> {
-    let program: PathBuf =
-        std::env::current_exe().context("cannot determine this program's path")?;
-    let address = SocketAddr::from((Ipv4Addr::LOCALHOST, free_port()));
-    let folder = TempDir::with_prefix("accede-bench-")?;
-    let port = address.to_string();
-    let argv = [program.as_os_str(), "echo".as_ref(), port.as_ref()];
-    let running = Running::start("the echo server", "TERM", folder, argv)?;
-    running
-        .listening(address.port(), ECHO_START_TIMEOUT)
-        .await?;
-    Ok((format!("http://{address}"), running))
 }
 
 /// Runs the load against `address`. The counts of fsyncs, log entries and peer messages come from
@@ -272,7 +216,6 @@ async fn with_load(
     let messages = (after.messages - before.messages) as f64;
     Ok(Measured {
         transactions_per_s: transactions / seconds,
-        messages_per_s: messages / seconds,
         messages_each: messages / transactions,
         p50_us: latency.value_at_quantile(0.50) as f64,
         p99_us: latency.value_at_quantile(0.99) as f64,
@@ -294,15 +237,9 @@ fn figures(in_flight: u64, rounds: &[Round]) -> Figures {
             noisy: round.noisy,
         }))
     };
-    let transactions_per_s = of(|round| round.coordinator.transactions_per_s);
-    let messages_each = of(|round| round.coordinator.messages_each);
-    let echo_messages_per_s = of(|round| round.echo_messages_per_s);
-    let log_entries_per_s = of(|round| round.log_entries_per_s);
-    let limit = (echo_messages_per_s / messages_each)
-        .min(log_entries_per_s / appends::ENTRIES_PER_TRANSACTION);
     Figures {
         in_flight,
-        transactions_per_s: rounded(transactions_per_s),
+        transactions_per_s: rounded(of(|round| round.coordinator.transactions_per_s)),
         p50_us: rounded(of(|round| round.coordinator.p50_us)),
         p99_us: rounded(of(|round| round.coordinator.p99_us)),
         p50_in_forced_writes: rounded(of(|round| {
@@ -311,11 +248,8 @@ fn figures(in_flight: u64, rounds: &[Round]) -> Figures {
         phase_two_p50_us: rounded(of(|round| round.coordinator.phase_two_p50_us)),
         phase_two_p99_us: rounded(of(|round| round.coordinator.phase_two_p99_us)),
         forced_writes_per_transaction: rounded(of(|round| round.coordinator.fsyncs_each)),
-        messages_per_transaction: rounded(messages_each),
+        messages_per_transaction: rounded(of(|round| round.coordinator.messages_each)),
         log_entries_per_transaction: rounded(of(|round| round.coordinator.log_entries_each)),
-        echo_messages_per_s: rounded(echo_messages_per_s),
-        log_entries_per_s: rounded(log_entries_per_s),
-        share_of_limit: rounded(transactions_per_s / limit),
         idle_mb: None,
         loaded_mb: None,
     }

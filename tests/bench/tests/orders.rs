@@ -20,7 +20,7 @@ fn bench(arguments: &[&str]) -> String {
 
 /// Runs these variants and checks their `count` result rows. The round is long enough to include an
 /// order that must be rolled back.
-fn measure(ways: &str, count: usize) -> String {
+fn measure(ways: &str, count: usize) {
     let arguments = format!(
         "orders --json --way {ways} --workload new-order --rates 9 --seconds 2 --warm-up 3"
     );
@@ -34,22 +34,11 @@ fn measure(ways: &str, count: usize) -> String {
         assert!(row["points"][0]["p50_ms"].as_f64() > Some(6.0), "{row}");
         assert_ne!(row["points"][0]["invalid_orders"], 0, "{row}");
     }
-    json
 }
 
 #[test]
-fn variants_in_rust_keep_stock_and_money_consistent_and_are_charted() {
-    let file = tempfile::NamedTempFile::new().expect("a file");
-    std::fs::write(&file, measure("xa-by-hand,at-escrow,xa-cluster,held", 5)).expect("written");
-    let svg = bench(&["chart", &file.path().display().to_string()]);
-    for part in [
-        "<svg",
-        "cloud, new-order, uniform",
-        "xa-cluster",
-        "<polyline",
-    ] {
-        assert!(svg.contains(part), "{part} is missing");
-    }
+fn variants_in_rust_keep_stock_and_money_consistent() {
+    measure("xa-by-hand,at-escrow,xa-cluster,held", 5);
 }
 
 #[test]

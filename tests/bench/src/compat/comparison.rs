@@ -8,14 +8,10 @@ use hdrhistogram::Histogram;
 use parking_lot::Mutex;
 use serde::Serialize;
 
-use super::{
-    dtm, seata,
-    servers::{ACCEDE, Server},
-};
+use super::{dtm, seata, servers::Server};
 use crate::{
     clock, network_namespace, repeat,
     report::{Row, Sample, median, progress, rounded},
-    tc::load::Load,
 };
 
 #[derive(Debug, Args)]
@@ -62,17 +58,21 @@ impl Comparison {
         Server::dtm(program).await.map(Some)
     }
 
-    /// Measures each server under its workload, and then stops the servers.
-    pub(super) async fn run(&self, loads: Vec<(Server, Workload)>) -> anyhow::Result<Vec<Figures>> {
-        for (server, workload) in &loads {
+    /// Measures each server under the workload, and then stops the servers.
+    pub(super) async fn run(
+        &self,
+        servers: Vec<Server>,
+        workload: Workload,
+    ) -> anyhow::Result<Vec<Figures>> {
+        for server in &servers {
             progress(format!("{workload:?}: warming up {}", server.name));
-            measure(server, *workload, 64, server.warm_up).await?;
+            measure(server, workload, 64, server.warm_up).await?;
         }
         let mut all = Vec::new();
         for &in_flight in &self.in_flight {
-            all.extend(rows(self, &loads, in_flight).await?);
+            all.extend(rows(self, &servers, workload, in_flight).await?);
         }
-        for (server, _) in loads {
+        for server in servers {
             server.running.stop().await?;
         }
         Ok(all)
@@ -82,8 +82,6 @@ impl Comparison {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, ValueEnum)]
 #[serde(rename_all = "kebab-case")]
 pub(super) enum Workload {
-    #[value(hide = true)]
-    AccedeAt,
     SeataAt,
     SeataTcc,
     DtmSaga,
@@ -146,9 +144,9 @@ impl Row for Figures {
     }
 }
 
-pub(super) struct Round {
-    pub(super) per_s: f64,
-    pub(super) answered_per_s: f64,
+struct Round {
+    per_s: f64,
+    answered_per_s: f64,
     latency_us: Histogram<u64>,
     cpu: Duration,
 }
@@ -158,14 +156,13 @@ enum Client {
     Dtm(dtm::Client),
 }
 
-pub(super) async fn measure(
+async fn measure(
     server: &Server,
     workload: Workload,
     in_flight: u32,
     time: Duration,
 ) -> anyhow::Result<Round> {
     let client = Arc::new(match workload {
-        Workload::AccedeAt => return measure_native(server, in_flight, time).await,
         Workload::SeataAt | Workload::SeataTcc => {
             Client::Seata(seata::Client::connect(workload, server.seata).await?)
         }
@@ -205,35 +202,17 @@ pub(super) async fn measure(
     })
 }
 
-/// Measures Accede's native protocol with the load generator of the `tc` benchmark, which starts a
-/// transaction only when another has finished.
-async fn measure_native(server: &Server, in_flight: u32, time: Duration) -> anyhow::Result<Round> {
-    let before = server.running.cpu_time()?;
-    let load = Load::start(ACCEDE, in_flight as usize).await?;
-    let first = load.counts();
-    load.run_for(time).await?;
-    let (last, latency_us) = (load.counts(), load.latency());
-    let cpu = server.running.cpu_time()?.saturating_sub(before);
-    load.stop().await?;
-    let seconds = (last.at - first.at).as_secs_f64();
-    Ok(Round {
-        per_s: (last.completed - first.completed) as f64 / seconds,
-        answered_per_s: latency_us.len() as f64 / seconds,
-        latency_us,
-        cpu,
-    })
-}
-
-/// Measures each server, and returns a result row for each. Accede must be first in `loads`,
+/// Measures each server, and returns a result row for each. Accede must be first in `servers`,
 /// because the other rows are compared with its row.
 async fn rows(
     options: &Comparison,
-    loads: &[(Server, Workload)],
+    servers: &[Server],
+    workload: Workload,
     in_flight: u32,
 ) -> anyhow::Result<Vec<Figures>> {
-    let mut measured = Vec::from_iter(loads.iter().map(|_| Vec::new()));
+    let mut measured = Vec::from_iter(servers.iter().map(|_| Vec::new()));
     for _ in 0..options.rounds {
-        for (&(ref server, workload), rounds) in loads.iter().zip(&mut measured) {
+        for (server, rounds) in servers.iter().zip(&mut measured) {
             let round = measure(
                 server,
                 workload,
@@ -249,7 +228,7 @@ async fn rows(
         }
     }
     let mut rows: Vec<Figures> = Vec::new();
-    for (&(ref server, workload), rounds) in loads.iter().zip(measured) {
+    for (server, rounds) in servers.iter().zip(measured) {
         let of =
             |value: fn(&Round) -> f64| rounded(median(rounds.iter().map(value).map(Sample::quiet)));
         let per_s = of(|round| round.per_s);

@@ -13,8 +13,6 @@ use super::dtm::BRANCHES;
 use crate::{child::Running, plain_http};
 
 const START_TIMEOUT: Duration = Duration::from_secs(120);
-/// Where Accede listens for its own protocol.
-pub(super) const ACCEDE: &str = "http://127.0.0.1:7700";
 /// The default ports of the Seata and DTM servers.
 const DEFAULT_PORTS: (u16, u16) = (8091, 36789);
 
@@ -49,11 +47,6 @@ impl Server {
 
     pub(super) async fn seata(libraries: &Path) -> anyhow::Result<Self> {
         let store = "-Dseata.store.file.flush-disk-mode=sync -Dseata.store.file.flushDiskMode=sync";
-        Self::seata_with(libraries, store).await
-    }
-
-    /// `store` has the flags that configure where it keeps its transactions.
-    pub(super) async fn seata_with(libraries: &Path, store: &str) -> anyhow::Result<Self> {
         let flags = format!(
             "-Xmx2g -Dlog.home=. -Dlogging.level.root=warn {store} io.seata.server.ServerApplication"
         );

@@ -68,14 +68,13 @@ impl Fixture {
         sqlx::query(release).execute(&self.plain).await.map(drop)
     }
 
-    /// Fills the outbox with `unsubscribed` messages of a topic that has no subscriber, followed by
-    /// `messages` deliverable ones.
-    pub(super) async fn fill(&self, unsubscribed: u64, messages: u64) -> sqlx::Result<()> {
+    /// Replaces the contents of the outbox with this many messages.
+    pub(super) async fn fill(&self, messages: u64) -> sqlx::Result<()> {
         let fill = format!(
             "TRUNCATE accede_outbox;
              INSERT INTO accede_outbox (topic, body)
-                 SELECT CASE WHEN n > {unsubscribed} THEN '{TOPIC}' ELSE 'unheard' END, decode(repeat('00', {}), 'hex')
-                 FROM generate_series(1, {unsubscribed} + {messages}) n;
+                 SELECT '{TOPIC}', decode(repeat('00', {}), 'hex')
+                 FROM generate_series(1, {messages});
              VACUUM ANALYZE accede_outbox",
             body::BYTES
         );
@@ -105,20 +104,14 @@ impl Fixture {
     }
 
     /// Runs a local transaction that updates a row and, if there is a `body`, publishes a message.
-    pub(super) async fn change(&self, body: Option<Vec<u8>>, has_key: bool) -> sqlx::Result<()> {
+    pub(super) async fn change(&self, body: Option<Vec<u8>>) -> sqlx::Result<()> {
         let mut tx = self.pool.begin().await?;
         let change = "UPDATE stock SET count = count - 1 WHERE product = $1";
         let product = rand::random_range(1..=ROWS);
         let change = sqlx::query(change).bind(product);
         change.execute(&mut tx).await?;
         if let Some(body) = body {
-            let message = Message::new(TOPIC, body);
-            tx.publish(if has_key {
-                message.key(product)
-            } else {
-                message
-            })
-            .await?;
+            tx.publish(Message::new(TOPIC, body)).await?;
         }
         tx.commit().await
     }

@@ -4,11 +4,7 @@ use std::{path::Path, sync::Arc, time::Duration};
 
 use tokio::{task::JoinSet, time::sleep_until};
 
-use super::{
-    Figures, Options, Round, Workload, body,
-    fixture::Fixture,
-    session::{Session, TOPIC},
-};
+use super::{Figures, Options, Round, Workload, body, fixture::Fixture, session::Session};
 use crate::{clock, report::progress};
 
 /// The number of publishing tasks, each with its own connection.
@@ -18,11 +14,7 @@ const TASKS: u32 = 16;
 ///
 /// # Errors
 /// Fails if a server does not start or a transaction fails.
-pub(super) async fn rows(
-    options: &Options,
-    accede: &Path,
-    workload: Workload,
-) -> anyhow::Result<Vec<Figures>> {
+pub(super) async fn rows(options: &Options, accede: &Path) -> anyhow::Result<Vec<Figures>> {
     let fixture = Arc::new(Fixture::start(accede).await?);
     fixture.release().await?;
     let mut subscriber = Session::subscriber(&fixture.coordinator.address).await?;
@@ -31,17 +23,16 @@ pub(super) async fn rows(
         let mut rounds = Vec::new();
         for round in 1..=options.rounds {
             fixture.run("VACUUM stock; VACUUM accede_outbox").await?;
-            let measured =
-                measure(&fixture, &mut subscriber, workload, pace, options.time()).await?;
+            let measured = measure(&fixture, &mut subscriber, pace, options.time()).await?;
             progress(format!(
-                "{workload:?}, {pace}/s, round {round} of {}: {:.0}/s, median {} µs",
+                "paced, {pace}/s, round {round} of {}: {:.0}/s, median {} µs",
                 options.rounds,
                 measured.per_s,
                 measured.latency.value_at_quantile(0.5)
             ));
             rounds.push(measured);
         }
-        rows.push(Figures::of(workload, pace, &rounds));
+        rows.push(Figures::of(Workload::Paced, pace, &rounds));
     }
     subscriber.close();
     if let Some(fixture) = Arc::into_inner(fixture) {
@@ -53,38 +44,20 @@ pub(super) async fn rows(
 async fn measure(
     fixture: &Arc<Fixture>,
     subscriber: &mut Session,
-    workload: Workload,
     pace: u64,
     time: Duration,
 ) -> anyhow::Result<Round> {
-    // Acquire the connections once, because sqlx's pool would add two round trips to each
-    // statement.
-    let mut connections = Vec::new();
-    for _ in 0..TASKS {
-        connections.push(fixture.plain.acquire().await?);
-    }
     let start = clock::now();
     let interval = Duration::from_secs_f64(f64::from(TASKS) / pace as f64);
     let turns = (time.as_secs_f64() / interval.as_secs_f64()) as u32;
     let mut running = JoinSet::new();
-    for (task, mut connection) in (0..).zip(connections) {
+    for task in 0..TASKS {
         let fixture = Arc::clone(fixture);
         running.spawn(async move {
             for turn in 0..turns {
                 let due = start + interval * turn + interval * task / TASKS;
                 sleep_until(due.into()).await;
-                match workload {
-                    Workload::Inserted => {
-                        let insert =
-                            sqlx::query("INSERT INTO accede_outbox (topic, body) VALUES ($1, $2)");
-                        insert
-                            .bind(TOPIC)
-                            .bind(body::written(start))
-                            .execute(&mut *connection)
-                            .await?;
-                    }
-                    _ => fixture.change(Some(body::written(start)), false).await?,
-                }
+                fixture.change(Some(body::written(start))).await?;
             }
             anyhow::Ok(())
         });

@@ -20,7 +20,6 @@ const TURN: Duration = Duration::from_millis(250);
 pub(super) async fn rows(
     options: &Options,
     accede: &Path,
-    workload: Workload,
     gate: &mut DiskGate,
 ) -> anyhow::Result<Vec<Figures>> {
     let fixture = Arc::new(Fixture::start(accede).await?);
@@ -29,7 +28,7 @@ pub(super) async fn rows(
         let (mut with, mut without) = (Vec::new(), Vec::new());
         for round in 1..=options.rounds {
             let noisy = gate.wait().await?;
-            let [plain, with_message] = measure(&fixture, options, tasks, workload).await?;
+            let [plain, with_message] = measure(&fixture, options, tasks).await?;
             progress(format!(
                 "publish, concurrency {tasks}, round {round} of {}: {with_message:.0}/s with a \
                  message, {plain:.0}/s without",
@@ -40,7 +39,7 @@ pub(super) async fn rows(
             }
         }
         rows.push(Figures::compared(
-            workload,
+            Workload::Publish,
             tasks.into(),
             median(with),
             median(without),
@@ -57,15 +56,14 @@ async fn measure(
     fixture: &Arc<Fixture>,
     options: &Options,
     tasks: u32,
-    workload: Workload,
 ) -> anyhow::Result<[f64; 2]> {
     let clean_up = "TRUNCATE accede_outbox; VACUUM stock; CHECKPOINT";
     fixture.run(clean_up).await?;
-    load(fixture, WARM_UP, tasks, Some(workload)).await?;
+    load(fixture, WARM_UP, tasks, true).await?;
     let (turns, mut means) = (options.time().div_duration_f64(TURN), [0.0; 2]);
     for _ in 0..turns as u32 {
-        for (mean, message_workload) in means.iter_mut().zip([None, Some(workload)]) {
-            *mean += load(fixture, TURN, tasks, message_workload).await? / turns;
+        for (mean, has_message) in means.iter_mut().zip([false, true]) {
+            *mean += load(fixture, TURN, tasks, has_message).await? / turns;
         }
     }
     Ok(means)
@@ -75,17 +73,14 @@ async fn load(
     fixture: &Arc<Fixture>,
     time: Duration,
     tasks: u32,
-    message_workload: Option<Workload>,
+    has_message: bool,
 ) -> anyhow::Result<f64> {
     let fixture = Arc::clone(fixture);
     let change = move || {
         let fixture = Arc::clone(&fixture);
         async move {
             Ok(fixture
-                .change(
-                    message_workload.map(|_| vec![b'x'; body::BYTES]),
-                    message_workload == Some(Workload::Keyed),
-                )
+                .change(has_message.then(|| vec![b'x'; body::BYTES]))
                 .await?)
         }
     };

@@ -28,10 +28,10 @@ pub(super) async fn rows(options: &Options, accede: &Path) -> anyhow::Result<Vec
         // notice immediately that the hand-written relay has taken over.
         let fixture = Fixture::start(accede).await?;
         let mut subscriber = Session::subscriber(&fixture.coordinator.address).await?;
-        fixture.fill(0, MESSAGES).await?;
+        fixture.fill(MESSAGES).await?;
         let sent = tokio::try_join!(relay_by_hand(&fixture), receive(&mut subscriber))?.1;
         by_hand.push(Sample::quiet(sent));
-        fixture.fill(0, MESSAGES).await?;
+        fixture.fill(MESSAGES).await?;
         fixture.release().await?;
         let relayed = receive(&mut subscriber).await?;
         fixture.drained().await?;
@@ -49,37 +49,6 @@ pub(super) async fn rows(options: &Options, accede: &Path) -> anyhow::Result<Vec
         median(agent),
         median(by_hand),
     )])
-}
-
-/// Measures the rate of a relay that must skip a million outbox messages whose topic has no
-/// subscriber.
-///
-/// # Errors
-/// Fails if a server does not start.
-pub(super) async fn blocked(options: &Options, accede: &Path) -> anyhow::Result<Figures> {
-    let mut rates = [Vec::new(), Vec::new()];
-    for round in 1..=options.rounds {
-        for (rates, unsubscribed) in rates.iter_mut().zip([1_000_000, 0]) {
-            let fixture = Fixture::start(accede).await?;
-            let mut subscriber = Session::subscriber(&fixture.coordinator.address).await?;
-            fixture.fill(unsubscribed, MESSAGES).await?;
-            fixture.release().await?;
-            // Start timing as soon as the relay may run, because its search for the first
-            // deliverable message is part of the cost.
-            let start = clock::now();
-            receive(&mut subscriber).await?;
-            let rate = MESSAGES as f64 / (clock::now() - start).as_secs_f64();
-            progress(format!(
-                "blocked, round {round} of {}: {rate:.0}/s behind {unsubscribed}",
-                options.rounds
-            ));
-            rates.push(Sample::quiet(rate));
-            subscriber.close();
-            fixture.stop().await?;
-        }
-    }
-    let [behind, alone] = rates.map(median);
-    Ok(Figures::compared(Workload::Blocked, 1, behind, alone))
 }
 
 /// Receives all messages, and returns their rate from the first delivery on.

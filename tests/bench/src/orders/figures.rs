@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
 
 use super::{
     place::Place,
@@ -18,7 +18,7 @@ const P99_MS: f64 = 100.0;
 const REFUSED_PERCENT: f64 = 1.0;
 const BACKLOG_S: f64 = 3.0;
 
-#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, PartialEq, Eq, Serialize)]
 pub(super) struct Case {
     pub(super) place: Place,
     pub(super) workload: Workload,
@@ -39,11 +39,11 @@ impl fmt::Display for Case {
 
 /// The figures of one variant at one order rate: the medians of the rounds after which stock,
 /// orders and money were consistent.
-#[derive(Clone, Serialize, Deserialize)]
+#[derive(Clone, Serialize)]
 pub(super) struct Point {
-    pub(super) rate: u32,
-    pub(super) p50_ms: f64,
-    pub(super) p99_ms: f64,
+    rate: u32,
+    p50_ms: f64,
+    p99_ms: f64,
     /// The median latency of plain SQL at this rate, divided by this variant's.
     share_of_plain: Option<f64>,
     refused_percent: f64,
@@ -54,7 +54,7 @@ pub(super) struct Point {
     service_cpu_ms: f64,
     coordinator_cpu_ms: f64,
     unbalanced_rounds: u32,
-    pub(super) sustained: bool,
+    sustained: bool,
 }
 
 impl Point {
@@ -103,14 +103,14 @@ impl Point {
 
 /// The figures of one variant under one combination of delays, workload and row distribution, at
 /// increasing order rates.
-#[derive(Serialize, Deserialize)]
+#[derive(Serialize)]
 pub(super) struct Curve {
     #[serde(flatten)]
-    pub(super) case: Case,
-    pub(super) way: Way,
+    case: Case,
+    way: Way,
     /// The highest rate that was sustained; 0 if none was.
     best_rate: u32,
-    pub(super) points: Vec<Point>,
+    points: Vec<Point>,
 }
 
 impl Curve {

@@ -5,7 +5,7 @@ use std::{path::Path, time::Duration};
 use accede_test_servers::preload::Library;
 use anyhow::Context as _;
 use clap::ValueEnum;
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
 
 use super::slow_network::SlowNetwork;
 
@@ -14,7 +14,7 @@ const NETWORK_DISK: Duration = Duration::from_micros(1500);
 const LOCAL_DISK: Duration = Duration::from_micros(100);
 const SLOW_DISK: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/orders/slow_disk.c");
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum Place {
     /// No added delays, and this machine's disk.

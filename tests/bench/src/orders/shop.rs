@@ -6,10 +6,11 @@ use std::{
 };
 
 use accede_test_servers::free_port;
-use anyhow::anyhow;
+use anyhow::{Context as _, anyhow, ensure};
 use futures_util::future::try_join_all;
 use reqwest::Url;
 use tempfile::TempDir;
+use tokio::process::Command;
 
 use super::{
     START_TIMEOUT, books,
@@ -44,11 +45,13 @@ impl Shop {
                 tables += include_str!("../../../../examples/shop/java/undo_log.sql");
             }
             let database = server.create(tables).await?;
-            if way.has_agent() {
+            if way.proxy_flags().is_some() {
+                change_schema(accede, "create", &database.direct).await?;
+            } else if way.has_agent() {
                 accede_rm_agent::schema::create(database.direct.as_str()).await?;
             }
             if way == Way::AtProxy {
-                accede_rm_agent::schema::capture(database.direct.as_str(), &[]).await?;
+                change_schema(accede, "capture", &database.direct).await?;
             }
             sqlx::raw_sql("VACUUM ANALYZE")
                 .execute(&database.pool)
@@ -122,6 +125,21 @@ impl Shop {
         try_join_all(self.databases.into_iter().map(Database::remove)).await?;
         Ok(())
     }
+}
+
+/// Runs `accede schema` with the binary under test, whose migrations may differ from this program's.
+async fn change_schema(accede: &Path, verb: &str, url: &Url) -> anyhow::Result<()> {
+    let output = Command::new(accede)
+        .args(["schema", verb, url.as_str()])
+        .output()
+        .await
+        .with_context(|| format!("cannot run {}", accede.display()))?;
+    ensure!(
+        output.status.success(),
+        "accede schema {verb} failed: {}",
+        String::from_utf8_lossy(&output.stderr)
+    );
+    Ok(())
 }
 
 /// Starts a proxy for the database at `url`, and points `url` at it. It runs beside its service, so

@@ -39,7 +39,7 @@ enum Service {
     Account,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub(super) enum Workload {
     /// The example shop's order of one product: three branches with four statements.
@@ -52,7 +52,7 @@ pub(super) enum Workload {
     FiveCommits,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub(super) enum Rows {
     /// 100,000 products and 1,000 districts.

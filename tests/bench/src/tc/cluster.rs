@@ -2,8 +2,6 @@
 
 mod failover;
 mod load;
-mod seata;
-mod start;
 
 use std::{
     path::{Path, PathBuf},
@@ -16,7 +14,6 @@ use serde::Serialize;
 use super::MAX_IN_FLIGHT;
 use crate::{
     coordinator::Coordinator,
-    network_namespace,
     report::{self, Row, Sample, median, progress, rounded},
     store::Store,
 };
@@ -28,7 +25,7 @@ pub(crate) struct Options {
     #[arg(
         long,
         value_delimiter = ',',
-        default_value = "throughput,baseline,overload,failover,seata,start"
+        default_value = "throughput,baseline,overload,failover"
     )]
     part: Vec<Part>,
     /// Transactions in flight.
@@ -44,19 +41,12 @@ pub(crate) struct Options {
     /// Number of times that the leader is killed, and that it is stopped gracefully.
     #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u32).range(0..=1000))]
     kills: u32,
-    /// Number of instances on the store, except in failover and start.
+    /// Number of instances on the store, except in failover.
     #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u8).range(1..=9))]
     instances: u8,
-    /// Open transactions when an instance starts. Ten times as many are measured too.
-    #[arg(long, default_value_t = 100_000, value_parser = clap::value_parser!(u32).range(1..=100_000))]
-    open: u32,
     /// Another `accede` binary, such as that of an earlier commit.
     #[arg(long, value_name = "PROGRAM")]
     baseline: Option<PathBuf>,
-    /// Directory with the libraries of Seata server 2.0.0; ./dev bench sets it if Maven is
-    /// installed.
-    #[arg(long, env = "SEATA_SERVER", value_name = "FOLDER")]
-    seata_server: Option<PathBuf>,
 }
 
 const EXPLANATION: &str = "\
@@ -71,12 +61,7 @@ Parts:
               many arrive. Transactions then arrive at three times the best rate, whether or not earlier
               ones have ended. After a refused begin, the load generator rejects arrivals for the delay
               that the coordinator asked for, as the client library does
-  failover    time from signaling the leader until a client of the library commits again
-  seata       the store against Seata with store.mode=db on the same server, as in `peers`. Seata starts
-              phase two up to 1 s after its response, so its rate is given with and without phase two;
-              Accede's always includes it. All parts then run in a network namespace with only loopback
-  start       time from starting an instance until it is ready and has all open transactions, which have
-              no branches: as a standby, and as the successor of the only instance";
+  failover    time from signaling the leader until a client of the library commits again";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum Part {
@@ -84,8 +69,6 @@ enum Part {
     Baseline,
     Overload,
     Failover,
-    Seata,
-    Start,
 }
 
 /// Where the log is. Each has a column in the results.
@@ -140,22 +123,21 @@ impl Bench<'_> {
         match log {
             Log::OneNode => Ok(vec![Coordinator::start(program).await?]),
             Log::ThreeNodes => Coordinator::start_three(program, signal).await,
-            Log::Store => Ok(self
-                .start_instances(self.options.instances.into(), signal)
-                .await?
-                .1),
+            Log::Store => {
+                self.start_instances(self.options.instances.into(), signal)
+                    .await
+            }
         }
     }
 
-    /// Starts instances on an empty store. Also returns its URL.
+    /// Starts instances on an empty store.
     async fn start_instances(
         &self,
         count: usize,
         signal: &str,
-    ) -> anyhow::Result<(String, Vec<Coordinator>)> {
+    ) -> anyhow::Result<Vec<Coordinator>> {
         let url = self.store.create("accede").await?;
-        let instances = Coordinator::start_instances(self.accede, signal, &url, count).await?;
-        Ok((url, instances))
+        Coordinator::start_instances(self.accede, signal, &url, count).await
     }
 
     /// Puts the median of `values` into the row `what`, which it adds if necessary.
@@ -183,9 +165,6 @@ impl Bench<'_> {
 /// # Errors
 /// Fails if a process does not start or a transaction does not commit.
 pub(crate) async fn run(options: &Options, accede: &Path, json: bool) -> anyhow::Result<()> {
-    if options.part.contains(&Part::Seata) && options.seata_server.is_some() {
-        network_namespace::enter()?;
-    }
     report::print(&measure(options, accede).await?, json)
 }
 
@@ -205,18 +184,13 @@ async fn measure(options: &Options, accede: &Path) -> anyhow::Result<Vec<Figure>
             },
             Part::Overload => bench.overload().await?,
             Part::Failover => bench.failover().await?,
-            Part::Seata => match &options.seata_server {
-                Some(libraries) => bench.against_seata(libraries).await?,
-                None => progress("skipping the Seata server: it requires a JDK and Maven"),
-            },
-            Part::Start => bench.start_time().await?,
         }
     }
     bench.store.running.stop().await?;
     Ok(bench.rows)
 }
 
-pub(super) fn rounded_median(values: impl IntoIterator<Item = f64>) -> f64 {
+fn rounded_median(values: impl IntoIterator<Item = f64>) -> f64 {
     rounded(median(values.into_iter().map(Sample::quiet)))
 }
 
@@ -235,8 +209,8 @@ mod tests {
     #[tokio::test]
     async fn short_run_reports_each_ratio_for_the_logs_that_have_it() {
         let accede = accede_tests::daemon::binary();
-        let arguments = "cluster --part throughput,baseline,failover,start --in-flight 4 --rounds 1 \
-                         --seconds 1 --kills 1 --open 100";
+        let arguments = "cluster --part throughput,baseline,failover --in-flight 4 --rounds 1 \
+                         --seconds 1 --kills 1";
         let mut options = Arguments::parse_from(arguments.split(' ')).options;
         options.baseline = Some(accede.to_owned());
         let rows = measure(&options, accede).await.unwrap();
@@ -246,14 +220,6 @@ mod tests {
             (
                 "no commit after SIGKILL: ratio to election_timeout",
                 [false, true, true],
-            ),
-            (
-                "start as a standby: ratio of 1000 open to 100",
-                [false, false, true],
-            ),
-            (
-                "start as the leader: ratio of 1000 open to 100",
-                [false, false, true],
             ),
         ] {
             let row = rows.iter().find(|row| row.what == what).expect(what);

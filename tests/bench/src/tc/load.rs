@@ -39,9 +39,7 @@ use crate::{
 };
 
 /// The resource name under which the load generator attaches.
-pub(super) const RESOURCE: &str = "bench-db";
-/// The duration of the worker lease that the echo server grants.
-pub(super) const LEASE_TTL: Duration = Duration::from_secs(15);
+const RESOURCE: &str = "bench-db";
 
 /// The timeout of each transaction, which is far longer than any should take.
 const TIMEOUT_MS: u32 = 60_000;

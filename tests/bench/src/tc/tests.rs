@@ -2,24 +2,18 @@
 
 use std::time::Duration;
 
-use tokio::{net::TcpListener, sync::oneshot};
+use accede_tests::daemon::{self, free_port};
 
 use super::*;
 
 /// How long the load is measured.
 const WINDOW: Duration = Duration::from_millis(200);
 
-/// Runs the load against an echo server in this process.
-async fn measure_against_echo(in_flight: usize) -> Measured {
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let address = format!("http://{}", listener.local_addr().unwrap());
-    let (stop, stopped) = oneshot::channel::<()>();
-    let server = tokio::spawn(echo::serve(listener, async {
-        let _ = stopped.await;
-    }));
-    let measured = with_load(&address, in_flight, WINDOW, &[]).await;
-    stop.send(()).unwrap();
-    server.await.unwrap().unwrap();
+/// Runs the load against a new coordinator.
+async fn measure(in_flight: usize) -> Measured {
+    let coordinator = Coordinator::start(daemon::binary()).await.unwrap();
+    let measured = with_load(&coordinator.address, in_flight, WINDOW, &[]).await;
+    coordinator.stop().await.unwrap();
     measured.unwrap()
 }
 
@@ -41,7 +35,7 @@ fn assert_messages(measured: Measured, in_flight: f64) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn sequential_load_reports_expected_message_count_and_latencies() {
-    let measured = measure_against_echo(1).await;
+    let measured = measure(1).await;
     assert_messages(measured, 1.0);
     assert!(measured.p50_us > 0.0 && measured.p50_us <= measured.p99_us);
     assert!((1.0..=measured.phase_two_p99_us).contains(&measured.phase_two_p50_us));
@@ -49,7 +43,7 @@ async fn sequential_load_reports_expected_message_count_and_latencies() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn concurrent_load_completes_with_the_expected_message_count() {
-    let measured = measure_against_echo(300).await;
+    let measured = measure(300).await;
     assert!(measured.transactions_per_s > 0.0);
     assert_messages(measured, 300.0);
 }
@@ -64,44 +58,9 @@ async fn load_fails_to_start_without_a_server() {
 }
 
 #[test]
-fn throughput_is_compared_with_the_lower_of_the_messaging_and_log_bounds() {
-    let measured = Measured {
-        transactions_per_s: 1_000.0,
-        messages_per_s: 18_000.0,
-        messages_each: 18.0,
-        p50_us: 100.0,
-        p99_us: 200.0,
-        phase_two_p50_us: 50.0,
-        phase_two_p99_us: 80.0,
-        fsyncs_each: 0.1,
-        member_messages_each: 0.0,
-        log_entries_each: 0.2,
-    };
-    let round = |echo_messages_per_s, log_entries_per_s| Round {
-        noisy: false,
-        coordinator: measured,
-        fsyncs_per_s: 5_000.0,
-        echo_messages_per_s,
-        log_entries_per_s,
-    };
-    let share = |round| figures(16, &[round]).share_of_limit;
-    assert_eq!(
-        share(round(36_000.0, 400_000.0)),
-        0.5,
-        "messages are tighter"
-    );
-    assert_eq!(
-        share(round(36_000_000.0, 16_000.0)),
-        0.25,
-        "the log is tighter"
-    );
-}
-
-#[test]
 fn result_row_has_stable_json_keys() {
     let measured = Measured {
         transactions_per_s: 1.0,
-        messages_per_s: 1.0,
         messages_each: 1.0,
         p50_us: 1.0,
         p99_us: 1.0,
@@ -115,8 +74,6 @@ fn result_row_has_stable_json_keys() {
         noisy: true,
         coordinator: measured,
         fsyncs_per_s: 5_000.0,
-        echo_messages_per_s: 1.0,
-        log_entries_per_s: 1.0,
     };
     let row = figures(1, &[round]);
     assert_eq!(row.cells().len(), Figures::head().len());
@@ -132,9 +89,6 @@ fn result_row_has_stable_json_keys() {
         "forced_writes_per_transaction",
         "messages_per_transaction",
         "log_entries_per_transaction",
-        "echo_messages_per_s",
-        "log_entries_per_s",
-        "share_of_limit",
         "p50_in_forced_writes",
         "phase_two_p50_us",
         "phase_two_p99_us",

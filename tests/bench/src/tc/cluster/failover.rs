@@ -21,7 +21,7 @@ impl Bench<'_> {
                 progress(format!("SIG{signal} {round} of {kills}"));
                 let members = self.start(Log::ThreeNodes, self.accede, signal).await?;
                 raft.push(failover_time(members).await?.as_secs_f64());
-                let (_, instances) = self.start_instances(2, signal).await?;
+                let instances = self.start_instances(2, signal).await?;
                 store.push(failover_time(instances).await?.as_secs_f64());
             }
             let what = |which| format!("no commit after SIG{signal}: {which}");

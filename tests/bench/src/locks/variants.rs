@@ -33,7 +33,7 @@ where
     (name, Box::new(measure))
 }
 
-pub(super) async fn variants(client: &TransactionClient) -> Result<Vec<Variant>> {
+pub(super) async fn all(client: &TransactionClient) -> Result<Vec<Variant>> {
     let client = client.clone();
     let mut variants = vec![variant("Accede", None, move |name| {
         let lock = client.lock(name);
