@@ -104,7 +104,8 @@ fn paths_in_architecture_table_exist() {
 /// Returns excerpts of a file as one Markdown code block. Each pair in `bounds` gives the first and
 /// the last line of an excerpt.
 fn parts(file: &str, bounds: &[(&str, &str)]) -> String {
-    let text = read(file);
+    // The example may be in a crate's documentation.
+    let text = read(file).replace("\n//! ", "\n");
     let cut = |(first, last): &(&str, &str)| {
         let begin = text
             .find(&format!("\n{first}"))
@@ -125,7 +126,18 @@ fn parts(file: &str, bounds: &[(&str, &str)]) -> String {
 }
 
 #[test]
-fn code_in_the_tutorial_and_the_readme_matches_the_example_services() {
+fn code_in_the_readme_matches_the_doctest_of_the_crate_accede() {
+    for (name, bounds) in [
+        ("book", ("/// `Ok` commits", "}")),
+        ("start", ("    let accede = Accede", "    };")),
+    ] {
+        let code = parts("accede/src/lib.rs", &[bounds]);
+        assert_generated("README.md", name, &code, TEST_ARGS);
+    }
+}
+
+#[test]
+fn code_in_the_tutorial_matches_the_example_services() {
     let (booking, wallet) = (
         "coordinator/cli/examples/booking.rs",
         "coordinator/cli/examples/wallet.rs",
@@ -138,12 +150,7 @@ fn code_in_the_tutorial_and_the_readme_matches_the_example_services() {
         ("agent", parts(wallet, &[agent, layer])),
     ] {
         assert_generated("docs/getting-started.md", name, &code, TEST_ARGS);
-        if name == "book" {
-            assert_generated("README.md", name, &code, TEST_ARGS);
-        }
     }
-    let start = parts(booking, &[("    let accede = Accede", "    };")]);
-    assert_generated("README.md", "start", &start, TEST_ARGS);
     let front = "examples/shop/front/src/main.rs";
     let order = parts(front, &[("/// `Ok` commits in all three", "}")]);
     assert_generated("docs/getting-started.md", "order", &order, TEST_ARGS);
