@@ -31,7 +31,9 @@ pub const RELOAD_FAILED_METRIC: &str = "accede_reload_failed";
 pub fn read_text(setting: &str, file: &Path) -> Result<String, String> {
     let unusable = |why: &str| format!("{setting} {}: {why}", file.display());
     let bytes = std::fs::read(file).map_err(|error| unusable(&error.to_string()))?;
-    text_file::decode(&bytes).ok_or_else(|| unusable("it is not a text file"))
+    text_file::decode(&bytes).ok_or_else(|| {
+        unusable("it is not a text file; a certificate or a key must be in PEM format")
+    })
 }
 
 /// Parses the certificates in a PEM text.

@@ -88,15 +88,20 @@ pub const fn is_mysql_login_error(number: u16) -> bool {
 }
 
 /// The remedies for the certificate errors that rustls only names.
-const REMEDIES: [(&str, &str); 5] = [
+const REMEDIES: [(&str, &str); 6] = [
     (
         "UnsupportedCertVersion",
-        "the server's certificate has X.509 version 1; issue one with a subjectAltName",
+        "the server's certificate has X.509 version 1; issue one with version 3, for example by \
+         giving it a subjectAltName",
     ),
     (
         "CaUsedAsEndEntity",
         "the server's certificate is marked as an authority; issue one with \
          basicConstraints=CA:FALSE, or write sslmode=require without sslrootcert",
+    ),
+    (
+        "Expired",
+        "the server's certificate or its authority has expired; renew it, or correct this machine's clock",
     ),
     ("UnknownIssuer", UNTRUSTED),
     ("BadSignature", UNTRUSTED),
@@ -108,7 +113,7 @@ const REMEDIES: [(&str, &str); 5] = [
 ];
 
 const UNTRUSTED: &str = "no trusted authority has signed the server's certificate; name its \
-    authority with sslrootcert=FILE in the URL";
+    authority with sslrootcert=FILE in the URL, or check that this file has the right one";
 
 /// Describes an error. It leaves out the line of PostgreSQL's source that sqlx appends, which
 /// readers take for a line of their SQL.

@@ -21,6 +21,7 @@ use tokio_rustls::{TlsConnector, client::TlsStream};
 use crate::{
     DatabaseUrl, TlsMode,
     certificate::{certificates, private_key},
+    error::with_remedy,
     secrets::Certificates,
 };
 
@@ -52,7 +53,8 @@ impl ServerTls {
     {
         let name = ServerName::try_from(url.certified_host()).map_err(io::Error::other)?;
         let connector = self.connector(url).map_err(io::Error::other)?;
-        connector.connect(name, plain).await
+        let handshake = connector.connect(name, plain).await;
+        handshake.map_err(|error| io::Error::new(error.kind(), with_remedy(error.to_string())))
     }
 
     fn connector(&self, url: &DatabaseUrl) -> Result<TlsConnector, String> {

@@ -4,7 +4,7 @@ use std::io::{self, ErrorKind};
 
 use sqlx::{error::DatabaseError, mysql::MySqlDatabaseError};
 
-use crate::{Kind, error::with_remedy};
+use crate::Kind;
 
 /// The SQLSTATE with which a client says that it cannot establish a connection.
 const POSTGRES_TLS_FAILED: &str = "08001";
@@ -33,7 +33,7 @@ impl Failure {
     pub(super) fn of_handshake(error: io::Error) -> Self {
         match error.kind() {
             // The first is an error of rustls, and the second an unusable file.
-            ErrorKind::InvalidData | ErrorKind::Other => Self::Tls(with_remedy(error.to_string())),
+            ErrorKind::InvalidData | ErrorKind::Other => Self::Tls(error.to_string()),
             _ => Self::Unreachable(error),
         }
     }

@@ -16,6 +16,9 @@ const NOT_PINNED: &str = "the database URL verifies the certificate's authority 
 const HOW_TO_PIN: &str = "if the certificate names no host, name its authority with sslrootcert=FILE \
     and set ACCEDE_SAFETY=1, which then trusts no other";
 
+const HOW_TO_PIN_AT_THE_LEVEL: &str =
+    "if the certificate names no host, name its authority with sslrootcert=FILE instead";
+
 const NOT_VERIFIED: &str = "sslrootcert has no effect with sslmode=prefer, which is the default and \
     verifies no certificate; write sslmode=verify-full";
 
@@ -116,7 +119,9 @@ impl Tls {
             && target.socket.is_none();
         let weakness = match mode {
             TlsMode::VerifyCa if target.socket.is_some() => Some((NOT_PINNED, HOW_TO_USE_SOCKET)),
-            TlsMode::VerifyCa if !is_pinned => Some((NOT_PINNED, HOW_TO_PIN)),
+            TlsMode::VerifyCa if is_pinned => None,
+            TlsMode::VerifyCa if checks::has_level() => Some((NOT_PINNED, HOW_TO_PIN_AT_THE_LEVEL)),
+            TlsMode::VerifyCa => Some((NOT_PINNED, HOW_TO_PIN)),
             TlsMode::Prefer if names_authorities => Some((NOT_VERIFIED, HOW_TO_VERIFY_CA)),
             _ => None,
         };
