@@ -1,6 +1,6 @@
 //! A stock service with SeaORM and actix-web, whose writes belong to its callers' global transactions.
 //!
-//! See `docs/guides/sea-orm.md` for how to run it.
+//! See `examples/README.md` for how to run it.
 
 mod product;
 #[cfg(test)]
