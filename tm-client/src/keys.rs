@@ -154,7 +154,7 @@ impl<T> Json<T> {
         })
     }
 
-    /// Fails unless a duplicate could get the result.
+    /// Encodes the result for duplicate requests. Fails if it is too large or cannot be decoded.
     pub(crate) fn write(&self, result: &T) -> Result<Vec<u8>, Error> {
         let json = (self.encode)(result).and_then(|json| (self.decode)(&json).map(|_| json));
         let reason = match json {

@@ -82,7 +82,7 @@ def test_a_rollback_that_the_coordinator_calls_retryable_is_retried(ending):
 
 
 @pytest.mark.parametrize("doubt", ["lost rollback", "lost commit", "committed", "joined"])
-def test_nothing_is_retried_without_a_certain_rollback_of_its_own(doubt, impatient):
+def test_retries_only_after_its_own_confirmed_rollback(doubt, impatient):
     def interfere(method, forward):
         response = saying_retryable(method, forward)
         return None if doubt.startswith("lost") and method != "Begin" else response

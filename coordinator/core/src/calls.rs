@@ -97,7 +97,7 @@ impl Calls {
         }
     }
 
-    /// Gives a call to the first attempt that asks.
+    /// Admits a call's first attempt, and refuses the others.
     pub fn start(&mut self, state: &State, asking: CallAttempt) -> Admission {
         // Two checks for each transaction that may be added keep the decided ones from piling up.
         self.sweep(state);

@@ -85,7 +85,7 @@ def showing_onward_id(environ: MutableMapping[str, Any], scope: Scope) -> Iterat
 
 
 def confirmation(scope: Scope) -> list[tuple[str, str]]:
-    """The headers by which a response says that the middleware has seen its request's."""
+    """Response headers that confirm the request's XID and call id."""
     echo = [(CALL, scope.call_id)] if scope.call_id else []
     return [(JOINED, str(scope.xid)), *echo]
 

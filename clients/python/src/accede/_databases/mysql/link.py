@@ -58,7 +58,7 @@ class MySqlLink(Link):
         self._lost: Found | None = None
         """What a conflict has rolled back, if the rest of that transaction must be refused."""
         self._results_until_commit: int | None = None
-        """Of the last text. At 0, one of its writes has committed."""
+        """How many results remain until a write in the last query has committed."""
 
     def state(self) -> State:
         driver = self._driver()
