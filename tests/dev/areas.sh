@@ -219,8 +219,8 @@ area_packages() {
     for language in java node python; do slow client_run testing/released "$last_release" "$language"; done
     for language in go java node python; do slow client_run testing/released c7f6c48f "$language"; done
     rust_scenarios alone
-    version='that slip without the level' rust_scenarios alone --checks warn --only ^slips:
-    version='without the level' slow rust_scenarios alone --checks warn --only '^(?!slips:)'
+    version='with violations, without the level' rust_scenarios alone --checks warn --only ^violations:
+    version='without the level' slow rust_scenarios alone --checks warn --only '^(?!violations:)'
     version='with go' rust_scenarios go
     for language in java node python; do version="with $language" slow rust_scenarios "$language"; done
     # The scenarios in the other mode, and rushes that must end within their transactions' timeout.

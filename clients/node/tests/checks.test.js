@@ -32,17 +32,17 @@ const newAxios = (options) => instrumentAxios(axios.create({ proxy: false }), op
 const order = (work, options) => transaction("order", work, options);
 const respond = (_, response) => response.end();
 
-/** Without the switch, the slips pass with one warning in all. With it, each is refused. */
-async function checkSwitch(t, problem, slips) {
+/** Without the switch, the mistakes pass with one warning in all. With it, each is refused. */
+async function checkSwitch(t, problem, mistakes) {
   const { mock } = t.mock.method(process, "emitWarning", () => {});
-  for (const slip of slips) await slip();
+  for (const mistake of mistakes) await mistake();
   const warnings = mock.calls.map((call) => call.arguments[0]).filter((it) => problem.test(it));
   assert.equal(warnings.length, 1);
   assert.match(warnings[0], /ACCEDE_SAFETY=1/);
   turnChecksOn(t);
   const isExplained = (error) =>
     problem.test(error) && String(error).includes("(ACCEDE_CHECKS=warn allows this)");
-  for (const slip of slips) await assert.rejects(slip, isExplained);
+  for (const mistake of mistakes) await assert.rejects(mistake, isExplained);
 }
 
 test("a strict call that may write must be confirmed", async (t) => {
@@ -89,11 +89,12 @@ test("a key must have its request", async (t) => {
 
 test("retry must not repeat a lenient call that may write", async (t) => {
   const url = await serve(t, respond);
-  const slip = (send) => () => {
+  const mistake = (send) => () => {
     const ends = [() => Promise.reject({ code: "40001" }), () => {}];
     return order(() => retry(() => post(url, send).then(ends.shift())).catch(() => {}));
   };
-  await checkSwitch(t, /repeats? POST/, [instrumentFetch(), newAxios({ strict: false })].map(slip));
+  const lenient = [instrumentFetch(), newAxios({ strict: false })];
+  await checkSwitch(t, /repeats? POST/, lenient.map(mistake));
 });
 
 test("with an unknown XID, a task joins only after a synchronous withXid", async (t) => {

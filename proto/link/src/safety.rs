@@ -1,15 +1,15 @@
-//! The safety level, which decides what happens after a slip: a mistake that could commit half of a
-//! transaction.
+//! The safety level, which decides what happens after a violation: a mistake that could commit half
+//! of a transaction.
 //!
-//! At level 1, the transaction rolls back. Without a level it commits, and each kind of slip logs one
-//! warning. The level belongs to the process. Set it with `ACCEDE_SAFETY=1`, or with `safety(1)` on
-//! the builder of the client or of the agent.
+//! At level 1, the transaction rolls back. Without a level it commits, and each kind of violation
+//! logs one warning. The level belongs to the process. Set it with `ACCEDE_SAFETY=1`, or with
+//! `safety(1)` on the builder of the client or of the agent.
 
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use accede_proto::{Xid, checks};
 
-/// A bit for each kind of slip that has been logged.
+/// A bit for each kind of violation that has been logged.
 static WARNED: AtomicU32 = AtomicU32::new(0);
 
 /// This version does not know the safety level, so it cannot keep that level's promises.
@@ -43,10 +43,10 @@ pub fn raise_to(level: u8) -> Result<(), UnknownLevel> {
     Ok(())
 }
 
-/// The kinds of slip.
+/// The kinds of violation.
 #[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Slip {
+pub enum Violation {
     FailedCall,
     UnconfirmedCall,
     FailedFunction,
@@ -61,7 +61,7 @@ pub enum Slip {
     RefusalAfterWrite,
 }
 
-impl Slip {
+impl Violation {
     const fn remedy(self) -> &'static str {
         match self {
             Self::FailedCall => "let the error through, or make the call inside `local`",
@@ -82,7 +82,7 @@ impl Slip {
         }
     }
 
-    /// Returns the reason to refuse this slip, or else logs it if it is the first of its kind.
+    /// Returns the reason to refuse this violation, or else logs it if it is the first of its kind.
     #[must_use]
     pub fn refusal(self, xid: Xid, what: &str) -> Option<String> {
         let reason = || format!("{what}; {}", self.remedy());

@@ -17,7 +17,7 @@ use std::{
 
 use accede_link::{
     context::{self, TransactionContext, part::Written},
-    safety::Slip,
+    safety::Violation,
 };
 use accede_proto::v1::Mode;
 use accede_rules::three_phase::{Knows, May};
@@ -252,7 +252,7 @@ impl<A: Action> Callable<A::Arguments, A::Error, A::Output> for Bound<A> {
             let work = context.begin_work(format!("the action {:?}", self.action.resource()));
             let work = work
                 .map_err(|reason| writes::late(&reason))?
-                .must_end(Slip::FailedAction);
+                .must_end(Violation::FailedAction);
             let binding = self.binding.get().ok_or_else(|| self.not_started())?;
             let payload = arguments::encode(A::VERSION, &arguments, self.action.resource())?;
             let call = Call {

@@ -206,7 +206,7 @@ impl<DB: Dialect> AtConnection<DB> {
         answered
     }
 
-    /// Exempts this local transaction from the rule that a rollback after a write is a slip.
+    /// Exempts this local transaction from the rule that a rollback after a write is a violation.
     pub(crate) fn allow_discard(&self) {
         self.writes.allow_discard();
     }

@@ -5,7 +5,7 @@ use std::pin::Pin;
 
 use accede_link::{
     context::{self, attempt::Attempt, part::Work},
-    safety::{self, Slip},
+    safety::{self, Violation},
 };
 use accede_proto::Xid;
 
@@ -78,7 +78,7 @@ async fn begin_or_join(call: &Call) -> Result<Entered, Error> {
         }
         (Required | Supports | Mandatory, Some(caller)) => {
             let work = caller.begin_harmless_work(format!("the function {name}"));
-            Ok(Entered::Joined(work.must_end(Slip::FailedFunction)))
+            Ok(Entered::Joined(work.must_end(Violation::FailedFunction)))
         }
         (Supports | Never, None) => Ok(Entered::Outside),
         (NotSupported, _) => Ok(Entered::Suspended),

@@ -13,8 +13,8 @@ from world import World
 
 from rust.outcomes import INSTEAD
 from rust.skipped import NEEDS_THE_LEVEL, SKIPPED
-from rust.slips import SLIPS
 from rust.stage import PACKAGE, RUST, RustWorld
+from rust.violations import VIOLATIONS
 
 Scenarios = dict[str, Callable[[World], None]]
 
@@ -26,9 +26,11 @@ def alone(world: RustWorld) -> Scenarios:
     skipped = SKIPPED.keys() | (set() if world.has_all_checks else NEEDS_THE_LEVEL)
     print(f"{len(skipped)} of {len(SCENARIOS)} shared scenarios are skipped; see rust/skipped.py")
     shared = _shared(world)
-    slips: Scenarios = {name: partial(_play_slip, world, slip) for name, slip in SLIPS.items()}
+    violations: Scenarios = {
+        name: partial(_play_violation, world, violation) for name, violation in VIOLATIONS.items()
+    }
     return {
-        **_cast(world, slips, RUST, RUST),
+        **_cast(world, violations, RUST, RUST),
         **_cast(world, _with_calls(shared), RUST, RUST, ", over gRPC", over_grpc=True),
         **_cast(world, shared, RUST, RUST),
     }
@@ -43,8 +45,8 @@ def with_package(world: RustWorld, has_grpc: bool) -> Scenarios:
     return scenarios
 
 
-def _play_slip(world: RustWorld, slip: Callable[[RustWorld], None], _: World) -> None:
-    slip(world)
+def _play_violation(world: RustWorld, violation: Callable[[RustWorld], None], _: World) -> None:
+    violation(world)
 
 
 def _shared(world: RustWorld) -> Scenarios:

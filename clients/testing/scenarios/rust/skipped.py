@@ -53,7 +53,7 @@ _BY_REASON = {
 
 SKIPPED = {name: reason for reason, names in _BY_REASON.items() for name in names}
 
-# These expect what only ACCEDE_SAFETY=1 promises. slips.py has the outcomes without it.
+# These expect what only ACCEDE_SAFETY=1 promises. violations.py has the outcomes without it.
 NEEDS_THE_LEVEL = {
     "table: the rows are restored when the error arrives",
     "table: an open write inside a SELECT prevents the commit",

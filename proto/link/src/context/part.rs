@@ -3,9 +3,9 @@
 //! Pools, clients and annotated functions report here through the task's context. Whoever opened the
 //! part closes it before the commit or the response, and learns whether it must roll back:
 //!
-//! | Reported | Is a slip |
+//! | Reported | Is a violation |
 //! |---|---|
-//! | [`note_slip`](TransactionContext::note_slip) | always |
+//! | [`note_violation`](TransactionContext::note_violation) | always |
 //! | [`begin_work`](TransactionContext::begin_work) | if the work is still running at the end, or begins after it |
 //! | [`note_conflict`](TransactionContext::note_conflict) | unless a retry or a local commit follows |
 //! | [`note_discard`](TransactionContext::note_discard) | unless a committed write follows |
@@ -23,7 +23,7 @@ use accede_proto::Xid;
 use parking_lot::Mutex;
 
 use super::{TransactionContext, attempt, doom::is_doomed};
-use crate::safety::{self, Slip};
+use crate::safety::{self, Violation};
 
 static OPEN: Mutex<BTreeMap<u64, State>> = Mutex::new(BTreeMap::new());
 
@@ -55,26 +55,26 @@ struct State {
     /// The part or a service that it called has met a conflict, and the part has not got past that.
     is_retryable: bool,
     awaits_rewrite: bool,
-    /// The first slip of each kind.
-    slips: Vec<(Slip, String)>,
+    /// The first violation of each kind.
+    violations: Vec<(Violation, String)>,
 }
 
 impl State {
-    fn note_slip(&mut self, slip: Slip, what: String) {
-        if self.slips.iter().all(|(known, _)| *known != slip) {
-            self.slips.push((slip, what));
+    fn note_violation(&mut self, violation: Violation, what: String) {
+        if self.violations.iter().all(|(known, _)| *known != violation) {
+            self.violations.push((violation, what));
         }
     }
 
     fn settle_conflict(&mut self) {
         if std::mem::take(&mut self.awaits_rewrite) {
             let what = "a local transaction that had written was rolled back, and not repeated";
-            self.note_slip(Slip::DiscardedWrite, what.to_owned());
+            self.note_violation(Violation::DiscardedWrite, what.to_owned());
         }
         if let Some(conflict) = self.conflict.take() {
             let what =
                 format!("a local transaction met a conflict and was not retried ({conflict})");
-            self.note_slip(Slip::UnretriedConflict, what);
+            self.note_violation(Violation::UnretriedConflict, what);
         }
     }
 }
@@ -108,14 +108,14 @@ impl Part {
         let mut state = OPEN.lock().remove(&self.0.part).unwrap_or_default();
         state.settle_conflict();
         if let Some((_, what)) = state.running.pop_first() {
-            state.note_slip(Slip::PendingWork, format!("{what} had not ended"));
+            state.note_violation(Violation::PendingWork, format!("{what} had not ended"));
             state.written = state.written.max(Written::Maybe);
         }
         Summary {
             xid: self.0.xid,
             written: state.written,
             is_retryable: state.is_retryable,
-            slips: state.slips,
+            violations: state.violations,
         }
     }
 }
@@ -133,27 +133,27 @@ pub struct Summary {
     /// Whether the part has written.
     pub written: Written,
     is_retryable: bool,
-    slips: Vec<(Slip, String)>,
+    violations: Vec<(Violation, String)>,
 }
 
 impl Summary {
     /// Returns why the part must not count as a success, at this process's safety level.
     #[must_use]
     pub fn refusal(&self) -> Option<String> {
-        let mut slips = self.slips.iter();
-        slips.find_map(|(slip, what)| slip.refusal(self.xid, what))
+        let mut violations = self.violations.iter();
+        violations.find_map(|(violation, what)| violation.refusal(self.xid, what))
     }
 
-    /// Whether the part has neither written nor slipped.
+    /// Whether the part has neither a write nor a violation.
     pub(crate) fn is_clean(&self) -> bool {
-        self.written == Written::No && self.slips.is_empty()
+        self.written == Written::No && self.violations.is_empty()
     }
 
     /// Whether a conflict was left without a retry, so that a new transaction may do better.
     #[must_use]
     pub fn has_conflict(&self) -> bool {
-        let mut slips = self.slips.iter();
-        slips.any(|(slip, _)| *slip == Slip::UnretriedConflict)
+        let mut violations = self.violations.iter();
+        violations.any(|(violation, _)| *violation == Violation::UnretriedConflict)
     }
 
     /// Whether a conflict may be why the part fails. Unlike [`has_conflict`](Self::has_conflict), this
@@ -170,13 +170,14 @@ impl Summary {
 pub struct Work {
     context: TransactionContext,
     number: u64,
-    if_dropped: Option<Slip>,
+    if_dropped: Option<Violation>,
 }
 
 impl Work {
-    /// Makes it a slip to drop the work without [`end`](Self::end), as a timeout or a panic does.
-    pub fn must_end(mut self, slip: Slip) -> Self {
-        self.if_dropped = Some(slip);
+    /// Makes it a violation to drop the work without [`end`](Self::end), as a timeout or a panic
+    /// does.
+    pub fn must_end(mut self, violation: Violation) -> Self {
+        self.if_dropped = Some(violation);
         self
     }
 
@@ -185,17 +186,18 @@ impl Work {
         self.if_dropped = None;
     }
 
-    /// Ends the work with the slip of [`must_end`](Self::must_end). `how` completes a sentence about
-    /// the work.
+    /// Ends the work with the violation of [`must_end`](Self::must_end). `how` completes a sentence
+    /// about the work.
     pub fn fail(mut self, how: &str) {
         self.leave(how);
     }
 
     fn leave(&mut self, how: &str) {
         self.context.update(|state| {
-            if let (Some(what), Some(slip)) = (state.running.remove(&self.number), self.if_dropped)
+            if let (Some(what), Some(violation)) =
+                (state.running.remove(&self.number), self.if_dropped)
             {
-                state.note_slip(slip, format!("{what} {how}"));
+                state.note_violation(violation, format!("{what} {how}"));
                 state.written = state.written.max(Written::Maybe);
             }
         });
@@ -233,7 +235,7 @@ impl TransactionContext {
             return Ok(work);
         }
         let what = format!("{what} began after this code's part in the transaction had ended");
-        Slip::LateWork
+        Violation::LateWork
             .refusal(self.xid, &what)
             .map_or(Ok(work), Err)
     }
@@ -264,8 +266,8 @@ impl TransactionContext {
         }
     }
 
-    pub fn note_slip(&self, slip: Slip, what: String) {
-        self.update(|state| state.note_slip(slip, what));
+    pub fn note_violation(&self, violation: Violation, what: String) {
+        self.update(|state| state.note_violation(violation, what));
     }
 
     /// Also keeps an enclosing `retry` from repeating what has been written.
@@ -298,7 +300,7 @@ impl TransactionContext {
     pub fn note_progress(&self) {
         self.update(|state| {
             state.is_retryable =
-                state.is_retryable && (!state.slips.is_empty() || is_doomed(self.xid));
+                state.is_retryable && (!state.violations.is_empty() || is_doomed(self.xid));
         });
     }
 
@@ -317,28 +319,35 @@ impl TransactionContext {
 mod tests {
     use super::*;
 
-    fn slips(report: impl FnOnce(TransactionContext) -> Option<Work>) -> Vec<Slip> {
+    fn violations(report: impl FnOnce(TransactionContext) -> Option<Work>) -> Vec<Violation> {
         let part = Part::open(Xid::from_u64(1).expect("an id").into());
         let _running = report(part.context());
-        part.close().slips.iter().map(|(slip, _)| *slip).collect()
+        part.close()
+            .violations
+            .iter()
+            .map(|(violation, _)| *violation)
+            .collect()
     }
 
     #[test]
-    fn work_is_a_slip_only_if_it_is_running_has_failed_or_must_end() {
+    fn work_is_a_violation_only_if_it_is_running_has_failed_or_must_end() {
         let call = |context: TransactionContext| {
             let work = context.begin_harmless_work("a call");
-            work.must_end(Slip::FailedCall)
+            work.must_end(Violation::FailedCall)
         };
-        assert_eq!(slips(|context| Some(call(context))), [Slip::PendingWork]);
+        assert_eq!(
+            violations(|context| Some(call(context))),
+            [Violation::PendingWork]
+        );
         let after = |end: fn(Work)| {
-            slips(|context| {
+            violations(|context| {
                 end(call(context));
                 None
             })
         };
         assert_eq!(after(Work::end), []);
-        assert_eq!(after(drop), [Slip::FailedCall]);
-        assert_eq!(after(|work| work.fail("failed")), [Slip::FailedCall]);
+        assert_eq!(after(drop), [Violation::FailedCall]);
+        assert_eq!(after(|work| work.fail("failed")), [Violation::FailedCall]);
     }
 
     #[test]

@@ -15,7 +15,7 @@ use crate::{
         part::{Part, Summary, Written},
         rollback, scope, span, sync_scope,
     },
-    safety::{self, Slip},
+    safety::{self, Violation},
 };
 
 /// What a server does with a request that has no XID.
@@ -210,10 +210,13 @@ impl Admitted {
         };
         let (xid, summary) = (joined.part.context().xid(), joined.close());
         let is_final = joined.roll_back_if_written(&summary, ending) && ending == Ending::Failure;
-        // Without the level, a slip that the caller sees as an error deserves no warning.
-        let checks_slips = ending == Ending::Success || safety::is_on();
-        let slip = || checks_slips.then(|| summary.refusal()).flatten();
-        let reason = joined.watch.reason().or_else(|| slip().map(Into::into));
+        // Without the level, a violation that the caller sees as an error deserves no warning.
+        let checks_violations = ending == Ending::Success || safety::is_on();
+        let violation = || checks_violations.then(|| summary.refusal()).flatten();
+        let reason = joined
+            .watch
+            .reason()
+            .or_else(|| violation().map(Into::into));
 
         let mut headers = vec![(JOINED_HEADER, xid.to_string())];
         headers.extend(joined.call_id.map(|id| (CALL_HEADER, id)));
@@ -268,19 +271,22 @@ impl Joined {
     /// A client or a gateway that repeats a failed request hides the failure from the caller, so the
     /// coordinator must hear of it from here.
     fn roll_back_if_written(&self, summary: &Summary, ending: Ending) -> bool {
-        let (slip, how) = match (ending, summary.written) {
-            (Ending::Failure, Written::Yes) => (Slip::ErrorAfterWrite, "wrote, and then failed"),
-            (Ending::Failure, Written::Maybe) => {
-                (Slip::ErrorAfterWrite, "may have written, and then failed")
+        let (violation, how) = match (ending, summary.written) {
+            (Ending::Failure, Written::Yes) => {
+                (Violation::ErrorAfterWrite, "wrote, and then failed")
             }
+            (Ending::Failure, Written::Maybe) => (
+                Violation::ErrorAfterWrite,
+                "may have written, and then failed",
+            ),
             (Ending::Refusal, Written::Yes) => (
-                Slip::RefusalAfterWrite,
+                Violation::RefusalAfterWrite,
                 "wrote, and then refused the request",
             ),
             _ => return false,
         };
         let xid = self.part.context().xid();
-        let reason = slip.refusal(xid, &format!("{} {how}", self.name));
+        let reason = violation.refusal(xid, &format!("{} {how}", self.name));
         reason.map(|reason| rollback::start(xid, reason)).is_some()
     }
 }

@@ -14,7 +14,7 @@ use crate::{
         TransactionContext, attempt, doom_transaction, in_scope, joinable,
         part::{Work, Written},
     },
-    safety::{self, Slip},
+    safety::{self, Violation},
 };
 
 /// How a client treats the error that a call has returned.
@@ -22,8 +22,8 @@ use crate::{
 pub(super) enum OnError {
     /// It rolls the transaction back.
     Doom,
-    /// It is a slip, if the transaction goes on.
-    Slip,
+    /// It is a violation, if the transaction goes on.
+    Violation,
     /// It is a normal response.
     Allow,
 }
@@ -44,8 +44,8 @@ pub(super) fn add_headers(method: &Method, headers: &mut HeaderMap) -> Option<Tr
     None
 }
 
-/// A call inside a transaction. Dropping it without a response is a slip, because nobody knows how
-/// much of its work the other service has done.
+/// A call inside a transaction. Dropping it without a response is a violation, because nobody knows
+/// how much of its work the other service has done.
 #[derive(Debug)]
 pub(super) struct Call {
     context: TransactionContext,
@@ -84,7 +84,7 @@ impl Call {
             name,
             may_write,
             id: headers::read_call(headers).unwrap_or_default(),
-            work: work.must_end(Slip::FailedCall),
+            work: work.must_end(Violation::FailedCall),
         }))
     }
 
@@ -115,7 +115,7 @@ impl Call {
         let has_failed = status.is_client_error() || status.is_server_error();
         match headers::grpc_code(marks).filter(|code| *code != tonic::Code::Ok) {
             Some(code) if !has_failed => {
-                self.end(Some((format!("{code:?}"), OnError::Slip)), marks)
+                self.end(Some((format!("{code:?}"), OnError::Violation)), marks)
             }
             _ => self.end(has_failed.then_some((status, on_error)), marks),
         }
@@ -140,23 +140,26 @@ impl Call {
                 && (self.id.as_ref()).is_none_or(|id| has_value(marks, CALL_HEADER, id));
             if self.may_write && !is_confirmed {
                 let what = format!("the call {name} succeeded without confirming the transaction");
-                context.note_slip(Slip::UnconfirmedCall, what);
+                context.note_violation(Violation::UnconfirmedCall, what);
             }
             return self.work.end();
         };
         if marks.contains_key(headers::CONFLICT_HEADER) {
-            context.note_slip(Slip::UnretriedConflict, format!("{name} met a conflict"));
+            context.note_violation(
+                Violation::UnretriedConflict,
+                format!("{name} met a conflict"),
+            );
         }
         let is_allowed = on_error == OnError::Allow && !marks.contains_key(ROLLBACK_ONLY_HEADER);
-        if on_error == OnError::Slip {
+        if on_error == OnError::Violation {
             if self.may_write || safety::is_on() {
-                context.note_slip(Slip::FailedCall, format!("{name} returned {status}"));
+                context.note_violation(Violation::FailedCall, format!("{name} returned {status}"));
             }
         } else if !is_allowed {
             doom_transaction(context.xid(), format_args!("{name} returned {status}"));
         } else if has_written {
             let what = format!("{name} wrote, and then returned {status}");
-            context.note_slip(Slip::RefusalAfterWrite, what);
+            context.note_violation(Violation::RefusalAfterWrite, what);
         }
         self.work.end();
     }

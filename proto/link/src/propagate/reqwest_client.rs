@@ -29,7 +29,7 @@ impl Middleware for OutgoingXidMiddleware {
         extensions: &mut Extensions,
         next: Next<'_>,
     ) -> reqwest_middleware::Result<Response> {
-        send(request, extensions, next, |_| OnError::Slip).await
+        send(request, extensions, next, |_| OnError::Violation).await
     }
 }
 

@@ -1,8 +1,8 @@
 //! Tells the task's context what has become of the application's writes, so that a global
 //! transaction does not commit without some of them, and `retry` knows what it may repeat.
 //!
-//! The [rule for lost writes](accede_proto::lost_writes) gives the verdict. A failure is a slip, and
-//! so is a canceled write. A deliberate rollback is one only at the safety level.
+//! The [rule for lost writes](accede_proto::lost_writes) gives the verdict. A failure is a
+//! violation, and so is a canceled write. A deliberate rollback is one only at the safety level.
 
 use std::sync::Arc;
 
@@ -12,7 +12,7 @@ use accede_link::{
         attempt::{self, Conflict},
         part::{Work, Written},
     },
-    safety::{self, Slip},
+    safety::{self, Violation},
 };
 use accede_proto::{
     Xid,
@@ -84,9 +84,9 @@ impl State {
             Verdict::DiscardedAfterMiss => context.note_discard(),
             Verdict::Discarded => {
                 let what = "a local transaction that had written was rolled back or dropped";
-                context.note_slip(Slip::DiscardedWrite, what.to_owned());
+                context.note_violation(Violation::DiscardedWrite, what.to_owned());
             }
-            _ => context.note_slip(Slip::FailedWrite, self.failure.clone()),
+            _ => context.note_violation(Violation::FailedWrite, self.failure.clone()),
         }
     }
 
@@ -225,7 +225,7 @@ impl Writes {
             let (None, Some(other)) = (state.context, other) else {
                 return false;
             };
-            other.note_slip(Slip::OlderLocalTransaction, OLDER.to_owned());
+            other.note_violation(Violation::OlderLocalTransaction, OLDER.to_owned());
             state.is_spoiled |= safety::is_on();
             safety::is_on()
         });

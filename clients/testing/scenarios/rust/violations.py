@@ -1,4 +1,4 @@
-"""Slips roll back at the safety level. Without it they commit, and each kind logs one warning."""
+"""Violations roll back at the safety level. Without it they commit, and each kind warns once."""
 
 from __future__ import annotations
 
@@ -13,11 +13,11 @@ from world import Step
 
 from rust.stage import RUST, RustWorld
 
-Slip = Callable[[RustWorld], object]
-SLIPS: dict[str, Callable[[RustWorld], None]] = {}
+Violation = Callable[[RustWorld], object]
+VIOLATIONS: dict[str, Callable[[RustWorld], None]] = {}
 
 _WARNING = re.compile(r" WARN .*; ([^;]*)\. Half of the transaction may commit")
-# Each kind of slip has its own advice, which begins with these words.
+# Each kind of violation has its own advice, which begins with these words.
 _FAILED_CALL = "let the error through, or make the call"
 _FAILED_WRITE = "let the error through, or use a savepoint"
 _WRITES_TWICE, _PENDING, _LATE = "a repeated request", "await it first", "do it before"
@@ -25,21 +25,21 @@ _WRITES_TWICE, _PENDING, _LATE = "a repeated request", "await it first", "do it 
 _TAKE = ["add", "ann", -1]
 
 
-def slip(
+def violation(
     *warnings: str, entries: str = "a", balance: int = 100, survivors: str = "", reason: str = ""
-) -> Callable[[Slip], None]:
+) -> Callable[[Violation], None]:
     """Without the level, `entries` and `balance` commit.
 
     With it, `survivors` remain, and the rollback's reason has `reason`, or else the first warning.
     """
 
-    def check(play: Slip, world: RustWorld) -> None:
+    def check(play: Violation, world: RustWorld) -> None:
         if world.has_all_checks:
             play(world)
             same(_outcome(world), ("ROLLED_BACK", set(survivors.split()), 100))
             assert (reason or warnings[0]) in world.reason(), world.reason()
             return
-        # A process that has met this kind of slip before would not log it.
+        # A process that has met this kind of violation before would not log it.
         world.servers.restart_rust()
         start = len(world.servers.log(RUST))
         for _ in range(2):
@@ -50,8 +50,8 @@ def slip(
             assert len(logged) == len(warnings), logged
             assert all(map(str.startswith, logged, sorted(warnings))), logged
 
-    def add(play: Slip) -> None:
-        SLIPS[f"slips: {play.__name__}".replace("_", " ")] = partial(check, play)
+    def add(play: Violation) -> None:
+        VIOLATIONS[f"violations: {play.__name__}".replace("_", " ")] = partial(check, play)
 
     return add
 
@@ -61,18 +61,18 @@ def _outcome(world: RustWorld) -> tuple[str, set[str], int]:
 
 
 def _wait_for(world: RustWorld, work: Callable[[], object]) -> Step:
-    """Unlike `meanwhile`, this is no call of the transaction, so it cannot be the slip itself."""
+    """Unlike `meanwhile`, this is no call of the transaction, so it cannot be the violation."""
     return local(world.meanwhile(work))
 
 
-@slip(_WRITES_TWICE, balance=98)
+@violation(_WRITES_TWICE, balance=98)
 def a_retry_beneath_the_strict_client_after_a_500(world: RustWorld) -> None:
     statuses = [200, 500]
     fail_once = local(call(world.peer.route(lambda headers, body: statuses.pop())))
     world.run(transaction(A, catch(["call_with_hidden_retry", world.own_url, [_TAKE, fail_once]])))
 
 
-@slip(_WRITES_TWICE, balance=98)
+@violation(_WRITES_TWICE, balance=98)
 def a_retry_beneath_the_strict_client_after_a_timeout(world: RustWorld) -> None:
     is_first, has_ended = threading.Lock(), threading.Event()
     hang_once = _wait_for(world, lambda: is_first.acquire(blocking=False) and has_ended.wait())
@@ -81,22 +81,22 @@ def a_retry_beneath_the_strict_client_after_a_timeout(world: RustWorld) -> None:
     has_ended.set()
 
 
-@slip(_FAILED_CALL)
+@violation(_FAILED_CALL)
 def a_callee_that_is_down(world: RustWorld) -> None:
     world.run(transaction(A, catch(call(f"http://{world.servers.closed_address}/run", B))))
 
 
-@slip(_FAILED_CALL)
+@violation(_FAILED_CALL)
 def a_grpc_callee_that_is_down(world: RustWorld) -> None:
     world.run(transaction(A, catch(call(f"grpc://{world.servers.closed_address}", B))))
 
 
-@slip("let the error through, or use propagation", entries="a b")
+@violation("let the error through, or use propagation", entries="a b")
 def a_caught_failure_of_an_inner_function(world: RustWorld) -> None:
     world.run(transaction(A, catch(transaction(B, FAIL))))
 
 
-@slip(_PENDING, _LATE)
+@violation(_PENDING, _LATE)
 def a_task_that_is_not_awaited(world: RustWorld) -> None:
     is_decided, has_ended = threading.Event(), threading.Event()
     task = [_wait_for(world, is_decided.wait), catch(B), _wait_for(world, has_ended.set)]
@@ -105,13 +105,13 @@ def a_task_that_is_not_awaited(world: RustWorld) -> None:
     until("the task", has_ended.is_set)
 
 
-@slip(_PENDING)
+@violation(_PENDING)
 def a_local_transaction_that_is_open_at_the_commit(world: RustWorld) -> None:
     world.run(transaction(A, ["pending", "b"]))
 
 
 # The level refuses the write, and the function returns that error.
-@slip("begin the global transaction first", entries="a b", reason="returned an error")
+@violation("begin the global transaction first", entries="a b", reason="returned an error")
 def a_local_transaction_that_began_before_the_global_one(world: RustWorld) -> None:
     def pay(headers: Mapping[str, str], body: bytes) -> int:
         return world.call(headers["x-accede-xid"], B).status
@@ -119,12 +119,12 @@ def a_local_transaction_that_began_before_the_global_one(world: RustWorld) -> No
     world.post(f"/order?id=a&url={world.peer.route(pay)}")
 
 
-@slip(_FAILED_WRITE)
+@violation(_FAILED_WRITE)
 def a_caught_failure_of_a_statement_on_the_pool(world: RustWorld) -> None:
     world.run(transaction(A, catch(["sql_on_pool", "UPDATE account SET balance = NULL"])))
 
 
-@slip(_FAILED_WRITE)
+@violation(_FAILED_WRITE)
 def a_canceled_write(world: RustWorld) -> None:
     sql = world.servers.sql
     sql("BEGIN")
@@ -137,18 +137,18 @@ def a_canceled_write(world: RustWorld) -> None:
         sql("ROLLBACK")
 
 
-@slip("leave conflicts to `retry`")
+@violation("leave conflicts to `retry`")
 def a_conflict_that_is_not_retried(world: RustWorld) -> None:
     world.run(transaction(A, catch(conflict_once(world))))
 
 
-@slip("validate before you write", entries="a b")
+@violation("validate before you write", entries="a b")
 def a_write_before_an_allowed_404(world: RustWorld) -> None:
     world.run(transaction(A, call(world.own_url, B, ["respond", 404])))
 
 
 # `local` stands for a pool that requires no transaction. Nothing can undo that write.
-@slip("add or upgrade Accede's layer", entries="a b", survivors="b")
+@violation("add or upgrade Accede's layer", entries="a b", survivors="b")
 def a_callee_without_a_layer(world: RustWorld) -> None:
     world.run(transaction(A, call(f"{world.own_url}/without-layer", local(B))))
 
@@ -169,4 +169,4 @@ def _only_the_level_notices_a_forgotten_commit(world: RustWorld) -> None:
         same((steps, result), (steps, [REQUESTED] if is_refused and world.has_level else []))
 
 
-SLIPS["slips: a forgotten commit"] = _only_the_level_notices_a_forgotten_commit
+VIOLATIONS["violations: a forgotten commit"] = _only_the_level_notices_a_forgotten_commit
