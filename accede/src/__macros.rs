@@ -3,7 +3,7 @@
 use std::marker::PhantomData;
 
 use accede_link::foreign_error::ForeignError;
-use accede_tm_client::{__macros::Run, __macros::run_holding, Options, Propagation};
+use accede_tm_client::{__macros::Run, __macros::run_converting, Options, Propagation};
 #[cfg(feature = "axum")]
 use axum::{Json, response::IntoResponse as _, response::Response};
 use http::StatusCode;
@@ -16,9 +16,14 @@ pub fn run<T, E: FunctionError<Marker>, Marker>(
     propagation: Propagation,
     _returned: PhantomData<Result<T, E>>,
 ) -> Result<Run<T, E>, E> {
-    let running = running::current().ok_or_else(|| E::hold(Error::NotRunning))?;
-    let hold = |error| E::hold(Error::Transaction(error));
-    Ok(run_holding(&running.client, options, propagation, hold))
+    let running = running::current().ok_or_else(|| E::convert_error(Error::NotRunning))?;
+    let convert_error = |error| E::convert_error(Error::Transaction(error));
+    Ok(run_converting(
+        &running.client,
+        options,
+        propagation,
+        convert_error,
+    ))
 }
 
 /// The error type of an annotated function. The compiler infers `Marker`, which keeps the
@@ -31,20 +36,20 @@ pub fn run<T, E: FunctionError<Marker>, Marker>(
 )]
 pub trait FunctionError<Marker> {
     /// Wraps Accede's error.
-    fn hold(error: Error) -> Self;
+    fn convert_error(error: Error) -> Self;
 }
 
 #[diagnostic::do_not_recommend]
 impl<E: From<Error>> FunctionError<()> for E {
-    fn hold(error: Error) -> Self {
+    fn convert_error(error: Error) -> Self {
         error.into()
     }
 }
 
 #[diagnostic::do_not_recommend]
 impl<E: ForeignError<Marker>, Marker> FunctionError<(Marker,)> for E {
-    fn hold(error: Error) -> Self {
-        <E as ForeignError<Marker>>::hold(Box::new(error))
+    fn convert_error(error: Error) -> Self {
+        <E as ForeignError<Marker>>::convert_error(Box::new(error))
     }
 }
 
@@ -53,7 +58,7 @@ impl<E: ForeignError<Marker>, Marker> FunctionError<(Marker,)> for E {
 macro_rules! responses {
     ($($response:ty = $convert:expr;)*) => {$(
         impl FunctionError<StatusCode> for $response {
-            fn hold(error: Error) -> Self {
+            fn convert_error(error: Error) -> Self {
                 ($convert)(error.http_status(), error.response_text())
             }
         }
@@ -75,7 +80,7 @@ responses! {
 #[cfg(feature = "axum")]
 #[diagnostic::do_not_recommend]
 impl<T: From<Error>> FunctionError<Json<()>> for (StatusCode, Json<T>) {
-    fn hold(error: Error) -> Self {
+    fn convert_error(error: Error) -> Self {
         (error.http_status(), Json(error.into()))
     }
 }

@@ -456,7 +456,7 @@ impl From<Error> for sqlx::Error {
 /// Lets a `#[global_transaction]` function return `sqlx::Error`. The client's error can be downcast
 /// from the variant that holds this crate's.
 impl ForeignError<Error> for sqlx::Error {
-    fn hold(error: Box<dyn std::error::Error + Send + Sync>) -> Self {
+    fn convert_error(error: Box<dyn std::error::Error + Send + Sync>) -> Self {
         Self::AnyDriverError(error)
     }
 }

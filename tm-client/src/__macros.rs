@@ -30,20 +30,20 @@ use crate::{
 )]
 pub trait FunctionError<Marker> {
     /// Wraps the client's error.
-    fn hold(error: Error) -> Self;
+    fn convert_error(error: Error) -> Self;
 }
 
 #[diagnostic::do_not_recommend]
 impl<E: HoldsTransactionError> FunctionError<()> for E {
-    fn hold(error: Error) -> Self {
+    fn convert_error(error: Error) -> Self {
         E::from_transaction(error)
     }
 }
 
 #[diagnostic::do_not_recommend]
 impl<E: ForeignError<Marker>, Marker> FunctionError<(Marker,)> for E {
-    fn hold(error: Error) -> Self {
-        <E as ForeignError<Marker>>::hold(Box::new(error))
+    fn convert_error(error: Error) -> Self {
+        <E as ForeignError<Marker>>::convert_error(Box::new(error))
     }
 }
 
@@ -108,18 +108,18 @@ pub fn run<T, E: FunctionError<Marker>, Marker>(
     propagation: Propagation,
     _returned: PhantomData<Result<T, E>>,
 ) -> Run<T, E> {
-    Run::new(client, options, propagation, E::hold)
+    Run::new(client, options, propagation, E::convert_error)
 }
 
 /// Like [`run`], for the attribute of the crate `accede`, which converts errors by its own rules.
 #[must_use]
-pub fn run_holding<T, E>(
+pub fn run_converting<T, E>(
     client: &TransactionClient,
     options: Options,
     propagation: Propagation,
-    hold: fn(Error) -> E,
+    convert_error: fn(Error) -> E,
 ) -> Run<T, E> {
-    Run::new(client, options, propagation, hold)
+    Run::new(client, options, propagation, convert_error)
 }
 
 impl<T, E> Run<T, E> {

@@ -247,7 +247,7 @@ impl TransactionClientBuilder {
             last_request: AtomicU64::new(0),
             renewal: renewal.abort_handle(),
         });
-        rollback::offer(&inner);
+        rollback::register(&inner);
         Ok(TransactionClient { inner })
     }
 }

@@ -11,7 +11,7 @@ use std::{pin::Pin, time::Duration};
 use accede_link::context::{self, attempt};
 
 use self::{
-    entered::{Entered, Wish, enter},
+    entered::{Entered, Intent, enter},
     shallow::Shallow,
 };
 use crate::{
@@ -28,7 +28,7 @@ pub struct Run<T, E> {
     pub(crate) json: Option<Json<T>>,
     pause: Duration,
     /// Converts the client's errors into the function's.
-    hold: fn(Error) -> E,
+    convert_error: fn(Error) -> E,
 }
 
 /// The part of a [`Run`] that does not depend on the function's types.
@@ -47,7 +47,7 @@ impl<T, E> Run<T, E> {
         client: &TransactionClient,
         options: Options,
         propagation: Propagation,
-        hold: fn(Error) -> E,
+        convert_error: fn(Error) -> E,
     ) -> Self {
         let call = Call {
             client: client.clone(),
@@ -60,7 +60,7 @@ impl<T, E> Run<T, E> {
             call,
             json: None,
             pause: limits::RETRY_PAUSE,
-            hold,
+            convert_error,
         }
     }
 
@@ -94,12 +94,12 @@ impl<T, E> Run<T, E> {
     ) -> Option<Result<T, E>> {
         let (entered, first_result) = match enter(&self.call).await {
             Ok(entered) => entered,
-            Err(error) => return Some(Err((self.hold)(error))),
+            Err(error) => return Some(Err((self.convert_error)(error))),
         };
         if let (Some(first_result), Some(json)) = (first_result, &self.json) {
-            let repeats = Wish::RollBack("it repeats a request that is done".to_owned());
+            let repeats = Intent::RollBack("it repeats a request that is done".to_owned());
             entered.exit(&self.call, repeats, Default::default()).await;
-            return Some(json.read(&first_result).map_err(self.hold));
+            return Some(json.read(&first_result).map_err(self.convert_error));
         }
         let (mut result, attempt) = match &entered {
             Entered::Own(transaction) => attempt::run(transaction.scope(work)).await,
@@ -107,20 +107,23 @@ impl<T, E> Run<T, E> {
             Entered::Suspended => attempt::run(context::suspend(work)).await,
         };
         let written = self.json.as_ref().zip(result.as_ref().ok());
-        let wish = match written.map(|(json, result)| json.write(result)).transpose() {
+        let intent = match written.map(|(json, result)| json.write(result)).transpose() {
             Ok(json) => {
                 let reason = result.as_ref().err().and_then(verdict);
-                reason.map_or(Wish::Commit(json), Wish::RollBack)
+                reason.map_or(Intent::Commit(json), Intent::RollBack)
             }
             Err(error) => {
-                let wish = Wish::RollBack(error.to_string());
-                result = Err((self.hold)(error));
-                wish
+                let intent = Intent::RollBack(error.to_string());
+                result = Err((self.convert_error)(error));
+                intent
             }
         };
-        let end = entered.exit(&self.call, wish, attempt).await;
+        let end = entered.exit(&self.call, intent, attempt).await;
         if !end.may_repeat {
-            return Some(end.error.map_or(result, |error| Err((self.hold)(error))));
+            return Some(
+                end.error
+                    .map_or(result, |error| Err((self.convert_error)(error))),
+            );
         }
         drop(result);
         tracing::debug!(

@@ -25,13 +25,13 @@ impl Error {
 // These are not `From`, because a second conversion into these types would break the type inference
 // of unrelated code.
 impl FunctionError<StatusCode> for (StatusCode, String) {
-    fn hold(error: Error) -> Self {
+    fn convert_error(error: Error) -> Self {
         (error.http_status(), error.to_string())
     }
 }
 
 impl FunctionError<StatusCode> for StatusCode {
-    fn hold(error: Error) -> Self {
+    fn convert_error(error: Error) -> Self {
         error.http_status()
     }
 }

@@ -4,5 +4,5 @@
 /// implementing crate, which Rust's orphan rule requires.
 pub trait ForeignError<Marker> {
     /// Wraps the client's error.
-    fn hold(error: Box<dyn std::error::Error + Send + Sync>) -> Self;
+    fn convert_error(error: Box<dyn std::error::Error + Send + Sync>) -> Self;
 }

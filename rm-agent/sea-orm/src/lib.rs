@@ -34,7 +34,7 @@ pub fn is_retryable(error: &DbErr) -> bool {
 
 /// Lets a `#[global_transaction]` function return `DbErr`.
 impl ForeignError<AtDatabase> for DbErr {
-    fn hold(error: Box<dyn std::error::Error + Send + Sync>) -> Self {
+    fn convert_error(error: Box<dyn std::error::Error + Send + Sync>) -> Self {
         Self::Custom(error.to_string())
     }
 }

@@ -106,7 +106,7 @@ impl RmAgent {
 
     fn new(running: Running, pools: Pools) -> Self {
         let inner = Arc::new(Inner { running, pools });
-        rollback::offer(&inner);
+        rollback::register(&inner);
         Self { inner }
     }
 

@@ -26,7 +26,7 @@ pub(super) enum Entered {
 }
 
 /// What a function asks of its transaction.
-pub(super) enum Wish {
+pub(super) enum Intent {
     /// Under a key, this has the result's JSON.
     Commit(Option<Vec<u8>>),
     RollBack(String),
@@ -56,8 +56,8 @@ pub(super) fn enter(call: &Call) -> Boxed<'_, Result<(Entered, FirstResult), Err
         match found {
             Ok(first_result) => Ok((entered, first_result)),
             Err(error) => {
-                let wish = Wish::RollBack(error.to_string());
-                entered.exit(call, wish, Attempt::default()).await;
+                let intent = Intent::RollBack(error.to_string());
+                entered.exit(call, intent, Attempt::default()).await;
                 Err(error)
             }
         }
@@ -94,26 +94,26 @@ async fn begin_or_join(call: &Call) -> Result<Entered, Error> {
 }
 
 impl Entered {
-    pub(super) fn exit(self, call: &Call, mut wish: Wish, attempt: Attempt) -> Boxed<'_, End> {
+    pub(super) fn exit(self, call: &Call, mut intent: Intent, attempt: Attempt) -> Boxed<'_, End> {
         Box::pin(async move {
             let mut end = End::default();
-            if let (Ok(Some(key)), Wish::Commit(Some(result))) = (&call.key, &wish) {
+            if let (Ok(Some(key)), Intent::Commit(Some(result))) = (&call.key, &intent) {
                 end.error = match &self {
                     Self::Own(own) => own.scope(key.store(result)).await.err(),
                     _ => key.store(result).await.err(),
                 };
             }
             if let Some(error) = &end.error {
-                wish = Wish::RollBack(error.to_string());
+                intent = Intent::RollBack(error.to_string());
             }
             // A conflict discards the writes of its local transaction, and has its own report.
             let has_conflict = attempt.conflict.is_some();
             let has_left_writes = attempt.has_effect || (attempt.has_written && !has_conflict);
-            match (self, wish) {
-                (Self::Own(mut transaction), wish) => {
+            match (self, intent) {
+                (Self::Own(mut transaction), intent) => {
                     end.error = end
                         .error
-                        .or(decide(&mut transaction, wish).await.map(Into::into));
+                        .or(decide(&mut transaction, intent).await.map(Into::into));
                     let has_conflict = has_conflict || transaction.has_conflict;
                     end.may_repeat = transaction.rolled_back.as_ref().is_some_and(|back| {
                         call.retries > 0
@@ -121,7 +121,7 @@ impl Entered {
                             && back.phase_two == PhaseTwo::Finished
                     });
                 }
-                (Self::Joined(work), Wish::RollBack(reason)) if has_left_writes => {
+                (Self::Joined(work), Intent::RollBack(reason)) if has_left_writes => {
                     work.fail(&format!("failed after a write ({reason})"));
                 }
                 (Self::Joined(work), _) => work.end(),
@@ -133,14 +133,14 @@ impl Entered {
 }
 
 /// Returns the error of a commit. After a rollback, the function's own error says more.
-async fn decide(transaction: &mut GlobalTransaction, wish: Wish) -> Option<CommitError> {
-    match wish {
-        Wish::Commit(result) => transaction
+async fn decide(transaction: &mut GlobalTransaction, intent: Intent) -> Option<CommitError> {
+    match intent {
+        Intent::Commit(result) => transaction
             .commit_with(result)
             .await
             .err()
             .inspect(log_commit),
-        Wish::RollBack(reason) => {
+        Intent::RollBack(reason) => {
             if let Err(error) = transaction.roll_back_in_place(reason).await {
                 log_rollback(transaction.xid(), &error);
             }

@@ -18,8 +18,8 @@ pub trait RollsBack: Send + Sync + 'static {
     fn roll_back<'a>(&'a self, xid: Xid, reason: &'a str) -> BoxFuture<'a, bool>;
 }
 
-/// Offers a connection for as long as it exists.
-pub fn offer(connection: &Arc<impl RollsBack>) {
+/// Registers a connection for as long as it exists.
+pub fn register(connection: &Arc<impl RollsBack>) {
     let connection = Arc::downgrade(connection);
     let mut connections = CONNECTIONS.lock();
     connections.retain(|known| known.strong_count() > 0);
