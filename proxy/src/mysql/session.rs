@@ -282,7 +282,7 @@ impl<'a> Session<'a> {
             }
         }
         self.has_plain_work = true;
-        self.remnants.distrust_tables();
+        self.remnants.forget_permanent_tables();
         self.forget_settings();
         self.server.link.sequence = 0;
         loop {

@@ -277,7 +277,7 @@ impl<DB: Dialect> AtPool<DB> {
     /// Converts the database's refusal of a write into [`Error::WriteOutsideTransaction`], for a
     /// transaction that is read-only because it is outside a global one. `alone` means that the
     /// statement ran without an explicit transaction.
-    pub(super) fn name_refusal(&self, error: sqlx::Error, alone: bool) -> sqlx::Error {
+    pub(super) fn explain_refused_write(&self, error: sqlx::Error, alone: bool) -> sqlx::Error {
         if !DB::refuses_write(&error, alone) {
             return error;
         }

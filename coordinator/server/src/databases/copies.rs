@@ -22,7 +22,7 @@ use crate::limits::PLACES_KEPT;
 #[derive(Clone, Copy, Default)]
 pub(super) struct Evidence {
     /// The reporting agent was accepted for the known instance.
-    pub(super) has_followed: bool,
+    pub(super) was_accepted_before: bool,
     /// Some agent has seen the known instance a moment ago.
     pub(super) is_original_seen: bool,
     /// The known instance was still seen well after the reported one appeared.
@@ -66,13 +66,13 @@ pub(super) fn judge(
             }
             return Verdict::Beside;
         }
-        if !evidence.has_followed && marks.iter().any(|mark| known.copies.contains(mark)) {
+        if !evidence.was_accepted_before && marks.iter().any(|mark| known.copies.contains(mark)) {
             return Verdict::Beside;
         }
         if evidence.is_original_seen {
             return Verdict::Undecided;
         }
-        if !evidence.has_followed && differ(&known.origin, &seen.origin) && is_needed() {
+        if !evidence.was_accepted_before && differ(&known.origin, &seen.origin) && is_needed() {
             return Verdict::Dump;
         }
         known.instance.clone_from(&seen.instance);
@@ -131,11 +131,11 @@ mod tests {
             ..running
         };
         let followed = Evidence {
-            has_followed: true,
+            was_accepted_before: true,
             ..none
         };
         let strayed = Evidence {
-            has_followed: true,
+            was_accepted_before: true,
             ..both
         };
         let mut known = Place::default();

@@ -136,7 +136,8 @@ impl Databases {
             .map_or(now, |copy| copy.appeared);
         let sighting = reports.sightings.get(&database).copied();
         let evidence = Evidence {
-            has_followed: !known.instance.is_empty() && report.accepted_instance == known.instance,
+            was_accepted_before: !known.instance.is_empty()
+                && report.accepted_instance == known.instance,
             is_original_seen: sighting.is_some() && !known.instance.is_empty(),
             have_both_run: sighting.is_some_and(|at| at > appeared + COPY_PROVEN_AFTER),
         };

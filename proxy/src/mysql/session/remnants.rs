@@ -50,7 +50,7 @@ impl Remnants {
     }
 
     /// Precedes a statement that may create or rename a temporary table, such as CALL.
-    pub(super) fn distrust_tables(&mut self) {
+    pub(super) fn forget_permanent_tables(&mut self) {
         self.permanent_tables = Some(HashSet::new());
     }
 }

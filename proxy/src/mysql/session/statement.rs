@@ -204,7 +204,7 @@ impl Session<'_> {
                 Kind::Set(set) if set.changes_settings => self.forget_settings(),
                 Kind::Other(_) => {
                     self.has_plain_work = true;
-                    self.remnants.distrust_tables();
+                    self.remnants.forget_permanent_tables();
                     self.forget_settings();
                 }
                 _ => {}

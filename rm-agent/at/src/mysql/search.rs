@@ -32,7 +32,7 @@ const VOLATILE: &[&str] = &[
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Search {
     /// It may read other rows: in a join, a subquery or a stored function.
-    pub reads_others: bool,
+    pub may_read_other_rows: bool,
     /// Evaluating it may change something, such as a variable or a sequence.
     pub has_effects: bool,
     /// It depends on chance, or on something else that changes unforeseeably.
@@ -49,7 +49,7 @@ impl Search {
 
     /// Whether it is repeatable except for the passing of time.
     pub fn is_foreseeable(self) -> bool {
-        !(self.reads_others || self.has_effects || self.is_volatile)
+        !(self.may_read_other_rows || self.has_effects || self.is_volatile)
     }
 }
 
@@ -110,7 +110,7 @@ impl Reader<'_> {
         let calls_unknown = !calls.iter().all(Call::is_built_in);
         let assigns = tokens.clone().any(|index| self.symbol_at(index, ':'));
         Ok(Search {
-            reads_others: write.joins || calls_unknown || has(&["SELECT", "TABLE"]),
+            may_read_other_rows: write.joins || calls_unknown || has(&["SELECT", "TABLE"]),
             has_effects: assigns
                 || calls_unknown
                 || calls

@@ -111,7 +111,7 @@ impl SimpleView {
         write.deltas = Deltas::default();
         // It may also read other rows, in a stored function.
         let calls = view::uses(&self.definition).unwrap_or_default().functions;
-        write.search.reads_others |= calls.iter().any(|call| !call.is_built_in());
+        write.search.may_read_other_rows |= calls.iter().any(|call| !call.is_built_in());
         for name in &mut write.assigned {
             let shown = in_table(name);
             let mut key = table.key.iter().map(|&position| &table.columns[position]);

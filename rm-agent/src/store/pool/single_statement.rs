@@ -41,7 +41,7 @@ impl<DB: Dialect> AtPool<DB> {
             Kind::Plain => self.run_in_own_transaction(statement, kind).await?,
             Kind::ReadOnly => {
                 let run = self.run_in_own_transaction(statement, kind).await;
-                run.map_err(|error| self.name_refusal(error, true))?
+                run.map_err(|error| self.explain_refused_write(error, true))?
             }
             Kind::Ordinary | Kind::Checked(_) | Kind::Branch(_) => {
                 self.run_with_retries(&statement, kind).await?

@@ -14,8 +14,8 @@ use super::{
 use crate::{clock, error::Error, limits, store::transaction::modes::Modes};
 
 /// The statement that begins a local transaction outside any global one.
-fn begins(pool: &AtPool, only_reads: bool, modes: Modes) -> String {
-    let begin = with_modes(pool.begins(), modes);
+fn begin_outside_sql(pool: &AtPool, only_reads: bool, modes: Modes) -> String {
+    let begin = with_modes(pool.begin_sql(), modes);
     if only_reads {
         // The database itself then rejects any write.
         format!("{begin}; SET TRANSACTION READ ONLY")
@@ -74,7 +74,7 @@ impl AtConnection {
         if !self.pool.sessions_stay() {
             *self.pooled.session() = Session::default();
         }
-        let begin = with_modes(self.pool.begins(), self.modes);
+        let begin = with_modes(self.pool.begin_sql(), self.modes);
         let snapshot = match self.own_branch().basis.needs_snapshot() {
             true => format!("; {SNAPSHOT}"),
             false => String::new(),
@@ -129,7 +129,7 @@ pub(super) async fn begin_non_branch(
         message_prepared: pooled.session().message_prepared,
         ..Session::default()
     };
-    let begin = begins(pool, only_reads, modes);
+    let begin = begin_outside_sql(pool, only_reads, modes);
     first_message(pooled, pool, |_| begin.clone()).await?;
     Ok(())
 }

@@ -208,7 +208,7 @@ impl OwnTables for Postgres {
     }
 
     fn open(pool: &AtPool, text: String) -> BoxFuture<'_, Opened<Self>> {
-        let message = format!("{}; {}; {text}", pool.begins(), *PHASE_TWO_SETTINGS);
+        let message = format!("{}; {}; {text}", pool.begin_sql(), *PHASE_TWO_SETTINGS);
         Box::pin(async move {
             let mut pooled = pool.acquire_for_phase_two().await?;
             pooled.mark_dirty();
@@ -232,7 +232,7 @@ impl OwnTables for Postgres {
             "{}; SELECT pg_backend_pid(), set_config('lock_timeout', '{timeout}', true), \
              CASE current_setting('synchronous_commit') \
              WHEN 'off' THEN set_config('synchronous_commit', 'on', true) END",
-            pool.begins()
+            pool.begin_sql()
         );
         Box::pin(async move {
             let send = pooled.first(of, |connection, _| {

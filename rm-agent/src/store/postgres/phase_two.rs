@@ -225,7 +225,7 @@ async fn begin(pool: &AtPool, settings: &str) -> Result<PooledConnection, PhaseT
     let mut pooled = connect(pool.undoer()).await?;
     let begin = format!(
         "{}; {}; SET CONSTRAINTS ALL DEFERRED{settings}",
-        pool.begins(),
+        pool.begin_sql(),
         *PHASE_TWO_SETTINGS
     );
     let begin = sqlx::raw_sql(sqlx::AssertSqlSafe(begin));

@@ -154,7 +154,7 @@ impl AtPool {
     }
 
     /// The SQL that begins a local transaction.
-    pub(super) fn begins(&self) -> &'static str {
+    pub(super) fn begin_sql(&self) -> &'static str {
         if self.is_behind_pooler() {
             pooler::BEGIN_AND_DEALLOCATE
         } else {

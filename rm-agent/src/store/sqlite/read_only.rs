@@ -30,7 +30,7 @@ impl AtPool {
             }
             Ok(())
         });
-        let steps = steps.map_err(|error| self.name_refusal(error, true));
+        let steps = steps.map_err(|error| self.explain_refused_write(error, true));
         steps.boxed()
     }
 }

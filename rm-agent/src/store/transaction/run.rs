@@ -125,7 +125,7 @@ impl<DB: Dialect> AtConnection<DB> {
         let steps = pooled.fetch_many(statement).map_err(move |error| {
             *retryable = is_retryable(&error);
             if only_reads {
-                pool.name_refusal(error, false)
+                pool.explain_refused_write(error, false)
             } else {
                 error
             }

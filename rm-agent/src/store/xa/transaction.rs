@@ -264,7 +264,7 @@ impl<DB: Concurrent> XaConnection<DB> {
         let steps = self.follow(watch, statement, seen, recovers);
         Ok(match strict {
             Some(at) => steps
-                .map_err(move |error| at.name_refusal(error, false))
+                .map_err(move |error| at.explain_refused_write(error, false))
                 .boxed(),
             None => steps,
         })

@@ -103,13 +103,13 @@ impl SearchPlan {
     pub(super) fn new(text: &Text<'_>, info: &TableInfo, views: Views) -> Result<Self, Error> {
         let (table, server) = (&info.table, info.server);
         let (write, search) = (text.write, text.write.search);
-        let keys =
-            (views == Views::Written || search.reads_others).then(|| table.primary_key_only());
+        let keys = (views == Views::Written || search.may_read_other_rows)
+            .then(|| table.primary_key_only());
         let locking = text.locking(keys.as_ref().unwrap_or(table))?;
         Ok(Self {
             table: Arc::clone(table),
             keys,
-            query: match search.reads_others {
+            query: match search.may_read_other_rows {
                 true => Query::Nested(nested::rows_as_text(&locking)),
                 false => Query::Select(locking.sql(&locking.outputs, NO_LIMIT)),
             },

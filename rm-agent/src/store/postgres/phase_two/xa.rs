@@ -301,7 +301,7 @@ async fn fence_off(
          INSERT INTO accede_fence (xid, branch_id, status, resource, created) \
          VALUES ({}, {}, {BARRED}, {}, clock_timestamp()) \
          ON CONFLICT (xid, branch_id) DO UPDATE SET xid = accede_fence.xid RETURNING status; COMMIT",
-        pool.begins(),
+        pool.begin_sql(),
         *PHASE_TWO_SETTINGS,
         limits::XA_BAR_LOCK_TIMEOUT.as_millis(),
         key.xid_column(),

@@ -101,7 +101,7 @@ impl Local<'_> {
     }
 
     /// Remembers the tables in which `sql` has looked for unknown rows.
-    async fn doubt_tables(
+    async fn note_searched_tables(
         &mut self,
         connection: &mut impl Connection,
         sql: &str,
@@ -128,7 +128,7 @@ impl Local<'_> {
             }
             let (sql, is_counted) = (search.sql, enough.is_some());
             let Some(name) = search.table else {
-                self.doubt_tables(connection, sql).await?;
+                self.note_searched_tables(connection, sql).await?;
                 continue;
             };
             let identify = [(IDENTIFY.to_owned(), vec![quoted_name(&name)])];
@@ -139,12 +139,12 @@ impl Local<'_> {
             let [id, is_locked, encoding] = &ids.map_err(looking_up)?.concat()[..] else {
                 // The target is a view, whose tables may have the capture.
                 if search.is_merge {
-                    self.doubt_tables(connection, sql).await?;
+                    self.note_searched_tables(connection, sql).await?;
                 }
                 continue;
             };
             if encoding != "UTF8" {
-                self.doubt_tables(connection, sql).await?;
+                self.note_searched_tables(connection, sql).await?;
                 continue;
             }
             if is_locked == "t" {
@@ -164,7 +164,7 @@ impl Local<'_> {
                     is_counted,
                     has_parameters,
                 }),
-                None if search.is_merge => self.doubt_tables(connection, sql).await?,
+                None if search.is_merge => self.note_searched_tables(connection, sql).await?,
                 None => {}
             }
         }

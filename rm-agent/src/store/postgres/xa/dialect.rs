@@ -113,7 +113,7 @@ async fn begin(connection: &mut XaConnection) -> Result<(), sqlx::Error> {
     };
     let branch = branch.as_mut().expect("only called for a branch");
     let timeout = branch.lock_wait().max(limits::MIN_LOCK_TIMEOUT).as_millis();
-    let begin = at.begins();
+    let begin = at.begin_sql();
     let send = pooled.first(at.sqlx_pool(), |connection, session| {
         let message = match session.xa {
             XaSession::Known { .. } => format!("{begin}; SET LOCAL lock_timeout = {timeout}"),
