@@ -1,9 +1,9 @@
 //! One client's connection and its connection to the server.
 
 mod begin;
+mod buffered;
 mod client;
 mod commit;
-mod held;
 mod losses;
 mod output;
 mod server;
@@ -18,7 +18,9 @@ use accede_proto::Xid;
 use bytes::{Buf as _, BytesMut};
 
 pub use self::commit::Rows;
-use self::{begin::Begin, commit::Commit, held::Held, shortcut::Shortcut, skip::Skip, turns::Turn};
+use self::{
+    begin::Begin, buffered::Buffered, commit::Commit, shortcut::Shortcut, skip::Skip, turns::Turn,
+};
 pub(crate) use self::{client::large_objects, output::REFUSED};
 use crate::{
     Client, Doubt, ErrorResponse, Rules, Scope, limits,
@@ -179,7 +181,7 @@ pub struct Session<R> {
     own: BytesMut,
     /// The texts of the proxy's statements that are prepared on the server, by their numbers.
     prepared: Vec<String>,
-    held: Held,
+    buffered: Buffered,
     commit: Option<Commit>,
     shortcut: Option<Shortcut>,
     skip: Skip,
@@ -226,7 +228,7 @@ impl<R: Rules> Session<R> {
             server_rest: Rest::default(),
             own: BytesMut::new(),
             prepared: Vec::new(),
-            held: Held::default(),
+            buffered: Buffered::default(),
             commit: None,
             shortcut: None,
             skip: Skip::None,
@@ -251,15 +253,15 @@ impl<R: Rules> Session<R> {
     pub fn advance(&mut self) -> Result<(), ErrorResponse> {
         while self.next_from_server()? {}
         while self.next_from_client()? {}
-        if self.held.is_awaited && self.commit.is_none() {
-            self.release_held();
+        if self.buffered.is_awaited && self.commit.is_none() {
+            self.release_buffered();
         }
         Ok(())
     }
 
     /// Queues a last error for the client, unless it would land inside another message.
     pub fn close(&mut self, error: &ErrorResponse) {
-        if self.server_rest.bytes == 0 || !self.held.is_empty() {
+        if self.server_rest.bytes == 0 || !self.buffered.is_empty() {
             error.write(&mut self.io.to_client);
         }
     }

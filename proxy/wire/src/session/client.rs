@@ -84,7 +84,7 @@ impl<R: Rules> Session<R> {
             return Ok(Verdict::Wait);
         }
         if matches!(tag, FLUSH | SYNC | QUERY) {
-            self.held.is_awaited = tag == FLUSH;
+            self.buffered.is_awaited = tag == FLUSH;
         }
         match tag {
             SYNC => return Ok(self.sync()),

@@ -191,7 +191,7 @@ impl<R: Rules> Session<R> {
     }
 
     pub(super) fn reply_committed(&mut self, trigger: Trigger) {
-        self.release_held();
+        self.release_buffered();
         match trigger {
             Trigger::Query | Trigger::Execute => self.reply_complete("COMMIT"),
             Trigger::Autocommit | Trigger::Doubts => {}
@@ -203,7 +203,7 @@ impl<R: Rules> Session<R> {
     }
 
     pub(super) fn fail_commit(&mut self, trigger: Trigger, error: ErrorResponse) {
-        self.discard_held();
+        self.discard_buffered();
         if trigger == Trigger::Doubts {
             self.send_refusal(error);
         } else {

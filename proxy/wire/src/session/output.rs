@@ -86,16 +86,16 @@ impl<R> Session<R> {
 
     /// Answers the client in place of the server.
     pub(super) fn reply(&mut self, tag: u8, parts: &[&[u8]]) {
-        let output = match self.held.is_empty() {
+        let output = match self.buffered.is_empty() {
             true => &mut self.io.to_client,
-            false => &mut self.held.bytes,
+            false => &mut self.buffered.bytes,
         };
         message::write(output, tag, parts);
     }
 
     pub(super) fn reply_ready(&mut self) {
         self.has_sent_write = false;
-        self.release_held();
+        self.release_buffered();
         let status = match self.transaction.status {
             Status::Idle => b"I",
             Status::Open => b"T",

@@ -18,9 +18,9 @@ impl<R: Rules> Session<R> {
     /// Handles the next message. Returns false if it has not arrived.
     pub(super) fn next_from_server(&mut self) -> Result<bool, ErrorResponse> {
         let io = &mut self.io;
-        let output = match self.held.is_empty() {
+        let output = match self.buffered.is_empty() {
             true => &mut io.to_client,
-            false => &mut self.held.bytes,
+            false => &mut self.buffered.bytes,
         };
         if !self.server_rest.stream(&mut io.from_server, output) {
             return Ok(false);
@@ -137,7 +137,7 @@ impl<R: Rules> Session<R> {
         let sent = self.unanswered.front();
         let is_join = sent.is_some_and(|sent| matches!(sent.effect, Effect::Joined(_)));
         match (sent.map_or(&Owner::Client, |sent| &sent.owner), tag) {
-            // These messages belong to no statement, so they are never held or discarded.
+            // These messages belong to no statement, so they are never buffered or discarded.
             (_, NOTICE_RESPONSE | NOTIFICATION_RESPONSE | PARAMETER_STATUS) => {
                 message::write(&mut self.io.to_client, tag, &[body]);
             }
@@ -154,7 +154,7 @@ impl<R: Rules> Session<R> {
                 let is_doubted =
                     matches!(self.transaction.doubts.last(), Some(Doubt::Duplicate(_)));
                 if tag == ERROR_RESPONSE && !is_doubted {
-                    self.release_held();
+                    self.release_buffered();
                 }
             }
             (Owner::Ahead { .. }, DATA_ROW) if is_join => {
@@ -167,7 +167,7 @@ impl<R: Rules> Session<R> {
             (Owner::Refusal(error), ERROR_RESPONSE) => {
                 let error = error.clone();
                 self.note_error(&error);
-                self.release_held();
+                self.release_buffered();
                 error.write(&mut self.io.to_client);
             }
             (Owner::Commit, _) => match (&mut self.commit, tag) {
@@ -252,10 +252,10 @@ impl<R: Rules> Session<R> {
         } else {
             let error = ErrorResponse::read(body);
             // If an autocommit transaction fails after its statements have completed, it will not
-            // commit, so the client must not get their held results.
+            // commit, so the client must not get their buffered results.
             let comes_late = sent.is_none_or(|sent| ends_with_ready(sent.tag));
             if self.transaction.is_wrapped && (comes_late || error.is_fatal()) {
-                self.discard_held();
+                self.discard_buffered();
             }
             (error.code() == codes::UNIQUE_VIOLATION).then_some(Doubt::Duplicate(error))
         };
@@ -321,8 +321,8 @@ impl<R: Rules> Session<R> {
             false => is_complete,
         };
         if has_succeeded {
-            let created = sent.creates.take().filter(|_| !self.held.is_empty());
-            self.held.parsed.extend(created);
+            let created = sent.creates.take().filter(|_| !self.buffered.is_empty());
+            self.buffered.parsed.extend(created);
             let effect = std::mem::take(&mut sent.effect);
             self.apply(effect);
         }
@@ -351,7 +351,7 @@ impl<R: Rules> Session<R> {
                 transaction.writes.note_recovery();
             }
             Effect::Ran(Statement::Commit | Statement::Rollback) => {
-                self.release_held();
+                self.release_buffered();
                 self.end_transaction();
             }
             Effect::Ran(Statement::Deallocate(name)) => self.names.deallocate(name.as_deref()),

@@ -20,7 +20,7 @@ final class Exchange implements AsyncListener {
     private static final System.Logger LOG = System.getLogger(XidFilter.class.getName());
 
     final Scope scope;
-    final HeldResponse response;
+    final BufferedResponse response;
     final CallPermit permit;
 
     private int runningDispatches;
@@ -37,7 +37,7 @@ final class Exchange implements AsyncListener {
     Exchange(Scope scope, HttpServletRequest request, HttpServletResponse response) {
         this.scope = scope;
         String target = request.getMethod() + " " + request.getRequestURI();
-        this.response = new HeldResponse(scope, new RequestFailure(scope, target), response, this::isAsync);
+        this.response = new BufferedResponse(scope, new RequestFailure(scope, target), response, this::isAsync);
         permit = new CallPermit(scope, target);
     }
 

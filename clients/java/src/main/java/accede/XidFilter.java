@@ -86,7 +86,7 @@ public final class XidFilter implements Filter {
             scope = admission.admit(name -> Collections.list(http.getHeaders(name)),
                     Headers.SAFE_METHODS.contains(http.getMethod()), Actions.exist());
         } catch (IllegalArgumentException refused) {
-            HeldResponse.sendText((HttpServletResponse) response, HttpServletResponse.SC_BAD_REQUEST,
+            BufferedResponse.sendText((HttpServletResponse) response, HttpServletResponse.SC_BAD_REQUEST,
                     refused.getMessage());
             return;
         }

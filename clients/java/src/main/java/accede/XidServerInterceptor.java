@@ -59,7 +59,7 @@ public final class XidServerInterceptor implements ServerInterceptor {
     @Override
     public <Q, R> ServerCall.Listener<Q> interceptCall(
             ServerCall<Q, R> call, Metadata headers, ServerCallHandler<Q, R> next) {
-        HeldCall<?, ?> outer = call.getAttributes().get(HeldCall.WITH_PERMIT);
+        BufferedCall<?, ?> outer = call.getAttributes().get(BufferedCall.WITH_PERMIT);
         if (outer != null) {
             // With a scope of its own, the call's writes would be hidden from the interceptor that has the permit.
             return new Listener<Q>(outer::runPart, outer::runPart).start(() -> next.startCall(call, headers));
@@ -84,13 +84,14 @@ public final class XidServerInterceptor implements ServerInterceptor {
                 }
             }).start(() -> next.startCall(call, headers));
         }
-        var held = new HeldCall<>(scope, call);
+        var buffered = new BufferedCall<>(scope, call);
         Metadata onward = scope.callId == null ? headers
-                : HeldCall.with(headers, StrictCall.ID_HEADER, Headers.onwardCallId(scope.callId));
+                : BufferedCall.with(headers, StrictCall.ID_HEADER, Headers.onwardCallId(scope.callId));
         Executor threads = scope.callId != null && LateWork.isOnEventLoop() ? offEventLoop(call) : Runnable::run;
-        return new Listener<Q>(part -> threads.execute(() -> held.runPart(part)),
-                last -> threads.execute(() -> held.runLastPart(last)))
-                .start(() -> held.takePermit() ? next.startCall(held, onward) : new ServerCall.Listener<>() { });
+        return new Listener<Q>(part -> threads.execute(() -> buffered.runPart(part)),
+                last -> threads.execute(() -> buffered.runLastPart(last)))
+                .start(() -> buffered.takePermit() ? next.startCall(buffered, onward)
+                        : new ServerCall.Listener<>() { });
     }
 
     /** Runs the callbacks of one call in their order on other threads, because the first waits for the permit. */

@@ -19,14 +19,14 @@ import java.util.function.BooleanSupplier;
  * A response that is not committed until its scope has finished. The status and headers go straight to the container,
  * which sends nothing before the body.
  */
-final class HeldResponse extends HttpServletResponseWrapper {
+final class BufferedResponse extends HttpServletResponseWrapper {
     private static final System.Logger LOG = System.getLogger(XidFilter.class.getName());
     private static final String CONTENT_ENCODING = "Content-Encoding";
     private static final int FAILED_DEPENDENCY = 424;
     private static final int TOO_MANY_REQUESTS = 429;
 
     private enum State {
-        HELD,
+        BUFFERED,
         /** Released before the application was done. */
         STREAMING,
         /** Replaced by 424. */
@@ -43,15 +43,15 @@ final class HeldResponse extends HttpServletResponseWrapper {
     private final Map<String, List<String>> earlierHeaders = new HashMap<>();
     /** A timeout may end the response while another thread writes to it. */
     private final ReentrantLock lock = new ReentrantLock();
-    private final HeldBody body = new HeldBody(this);
-    private volatile State state = State.HELD;
+    private final BufferedBody body = new BufferedBody(this);
+    private volatile State state = State.BUFFERED;
     private volatile boolean isProduced;
     /** Whether an exception or a timeout may have left the body incomplete. */
     private volatile boolean isBroken;
     /** A redirect, or another call that would commit the response. */
     private volatile Action<IOException> ending;
 
-    HeldResponse(Scope scope, RequestFailure failure, HttpServletResponse response, BooleanSupplier isAsync) {
+    BufferedResponse(Scope scope, RequestFailure failure, HttpServletResponse response, BooleanSupplier isAsync) {
         super(hiddenFromTomcat(response));
         this.isAsync = isAsync;
         this.scope = scope;
@@ -87,7 +87,7 @@ final class HeldResponse extends HttpServletResponseWrapper {
 
     /** Whether the application has produced a success, which the caller has not seen, or has seen as 424. */
     boolean isReplaceable() {
-        return state == State.REPLACED || state == State.HELD && isProduced && getStatus() < SC_BAD_REQUEST;
+        return state == State.REPLACED || state == State.BUFFERED && isProduced && getStatus() < SC_BAD_REQUEST;
     }
 
     boolean isStreaming() {
@@ -100,7 +100,7 @@ final class HeldResponse extends HttpServletResponseWrapper {
         try {
             scope.endRequest();
             boolean holds = state != State.STREAMING || scope.rollBackReason() == null;
-            if (state == State.HELD) {
+            if (state == State.BUFFERED) {
                 release(State.ENDED);
             } else if (!holds) {
                 failure.report("aborted its response", true);
@@ -120,7 +120,7 @@ final class HeldResponse extends HttpServletResponseWrapper {
             scope.endRequest();
             body.clear();
             ending = null;
-            if (state == State.HELD && !container.isCommitted()) {
+            if (state == State.BUFFERED && !container.isCommitted()) {
                 container.setStatus(SC_INTERNAL_SERVER_ERROR);
             }
             state = State.ENDED;
@@ -171,7 +171,7 @@ final class HeldResponse extends HttpServletResponseWrapper {
 
     private void replace(boolean keepsBody) throws IOException {
         state = State.REPLACED;
-        byte[] held = body.toBytes();
+        byte[] buffered = body.toBytes();
         String type = container.getContentType();
         String encoding = String.join(", ", container.getHeaders(CONTENT_ENCODING));
         body.clear();
@@ -187,7 +187,7 @@ final class HeldResponse extends HttpServletResponseWrapper {
             if (!encoding.isEmpty()) {
                 container.setHeader(CONTENT_ENCODING, encoding);
             }
-            send(container, FAILED_DEPENDENCY, type, held);
+            send(container, FAILED_DEPENDENCY, type, buffered);
         } else {
             sendText(container, FAILED_DEPENDENCY, objection);
         }
@@ -202,9 +202,9 @@ final class HeldResponse extends HttpServletResponseWrapper {
         lock.lock();
         try {
             scope.finishRequest(false);
-            if (!failure.report("failed", true) && state == State.HELD && !container.isCommitted()) {
+            if (!failure.report("failed", true) && state == State.BUFFERED && !container.isCommitted()) {
                 replace(false);
-            } else if (state == State.HELD) {
+            } else if (state == State.BUFFERED) {
                 mark(true);
             }
         } catch (IOException callerIsGone) {
@@ -230,17 +230,17 @@ final class HeldResponse extends HttpServletResponseWrapper {
         }
     }
 
-    /** Holds some output, or sends it if the response is released or must be released now. */
-    void output(int length, Action<IOException> hold, Action<IOException> send) throws IOException {
+    /** Buffers some output, or sends it if the response is released or must be released now. */
+    void output(int length, Action<IOException> buffer, Action<IOException> send) throws IOException {
         lock.lock();
         try {
-            if (state == State.HELD) {
+            if (state == State.BUFFERED) {
                 if (ending != null) {
                     return;
                 }
                 noteProduced();
                 if (body.size() + (long) length <= StrictCall.MAX_HELD_BYTES && !isEventStream()) {
-                    hold.run();
+                    buffer.run();
                     return;
                 }
             }
@@ -258,7 +258,7 @@ final class HeldResponse extends HttpServletResponseWrapper {
     void stream() throws IOException {
         lock.lock();
         try {
-            if (state == State.HELD) {
+            if (state == State.BUFFERED) {
                 release(State.STREAMING);
             }
             if (state == State.REPLACED) {

@@ -13,15 +13,15 @@ import java.util.Set;
 
 /**
  * A gRPC call under an XID. Its status, and the only message of a unary response, wait until no callback of the
- * handler is running. A stream's messages are not held, because its status carries the verdict.
+ * handler is running. A stream's messages are not buffered, because its status carries the verdict.
  */
-final class HeldCall<Q, R> extends SimpleForwardingServerCall<Q, R> {
+final class BufferedCall<Q, R> extends SimpleForwardingServerCall<Q, R> {
     private static final System.Logger LOG = System.getLogger(XidServerInterceptor.class.getName());
     private static final Set<Code> SERVER_ERRORS = Set.of(Code.UNKNOWN, Code.INTERNAL, Code.UNAVAILABLE, Code.DATA_LOSS,
             Code.DEADLINE_EXCEEDED, Code.UNIMPLEMENTED, Code.CANCELLED, Code.RESOURCE_EXHAUSTED);
 
     /** Shows a second interceptor the call that has asked for the permit. */
-    static final Attributes.Key<HeldCall<?, ?>> WITH_PERMIT = Attributes.Key.create(HeldCall.class.getName());
+    static final Attributes.Key<BufferedCall<?, ?>> WITH_PERMIT = Attributes.Key.create(BufferedCall.class.getName());
 
     private final Scope scope;
     private final CallPermit permit;
@@ -35,7 +35,7 @@ final class HeldCall<Q, R> extends SimpleForwardingServerCall<Q, R> {
     private volatile boolean hasThrown;
     private volatile boolean hasSentHeaders;
 
-    HeldCall(Scope scope, ServerCall<Q, R> call) {
+    BufferedCall(Scope scope, ServerCall<Q, R> call) {
         super(call);
         this.scope = scope;
         failure = new RequestFailure(scope, call.getMethodDescriptor().getFullMethodName());

@@ -47,7 +47,7 @@ import org.junit.jupiter.params.provider.MethodSource;
 import org.junit.jupiter.params.provider.ValueSource;
 import org.postgresql.PGConnection;
 
-class HeldResponseTest {
+class BufferedResponseTest {
     private static final int MIB = 1 << 20;
     private static final HttpClient CLIENT = HttpClient.newBuilder().version(HttpClient.Version.HTTP_1_1).build();
     private static final Container CONTAINER = new Container(new Service(), 4);

@@ -8,17 +8,17 @@ import java.io.PrintWriter;
 import java.io.Writer;
 
 /**
- * The body of a {@link HeldResponse}. Text is held as text, so that the container still chooses its encoding. Closing
- * the stream or the writer ends nothing, because the container ends the body once the request is done.
+ * The body of a {@link BufferedResponse}. Text is buffered as text, so that the container still chooses its encoding.
+ * Closing the stream or the writer ends nothing, because the container ends the body once the request is done.
  */
-final class HeldBody {
-    private final HeldResponse response;
+final class BufferedBody {
+    private final BufferedResponse response;
     private final ByteArrayOutputStream bytes = new ByteArrayOutputStream();
     private final StringBuffer text = new StringBuffer();
     private Stream stream;
     private Text writer;
 
-    HeldBody(HeldResponse response) {
+    BufferedBody(BufferedResponse response) {
         this.response = response;
     }
 
@@ -31,7 +31,7 @@ final class HeldBody {
         text.setLength(0);
     }
 
-    /** Returns what is held. A response has either bytes or text. */
+    /** Returns what is buffered. A response has either bytes or text. */
     byte[] toBytes() throws IOException {
         return text.isEmpty() ? bytes.toByteArray() : text.toString().getBytes(response.getCharacterEncoding());
     }
@@ -87,7 +87,7 @@ final class HeldBody {
             return target.isReady();
         }
 
-        /** Non-blocking output is a stream: a held body could not be sent without blocking. */
+        /** Non-blocking output is a stream: a buffered body could not be sent without blocking. */
         @Override
         public void setWriteListener(WriteListener listener) {
             try {
@@ -104,7 +104,7 @@ final class HeldBody {
         private final PrintWriter printer = new PrintWriter(this) {
             @Override
             public boolean checkError() {
-                // Asking the container's writer flushes it, which would commit a response that is still held.
+                // Asking the container's writer flushes it, which would commit a response that is still buffered.
                 return super.checkError() || response.isStreaming() && target.checkError();
             }
         };
