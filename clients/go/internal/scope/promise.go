@@ -53,13 +53,13 @@ func (s *Scope) HasPromised(began Tick) bool {
 // LoseSince is [Scope.Lose] for work that began at the given tick.
 func (s *Scope) LoseSince(began Tick, attempt *Attempt, reason string) {
 	s.mu.Lock()
-	backsResult := began < s.stored
-	if backsResult {
+	wasOpenAtKeyResult := began < s.stored
+	if wasOpenAtKeyResult {
 		s.reason = cmp.Or(s.reason, "a local transaction that was open when a key's result was stored did not "+
 			"commit; begin it inside the function that has the key")
 	}
 	s.mu.Unlock()
-	if !backsResult {
+	if !wasOpenAtKeyResult {
 		s.Lose(attempt, reason)
 	}
 }

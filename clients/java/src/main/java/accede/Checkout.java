@@ -43,9 +43,9 @@ final class Checkout implements PendingWork {
     /** The scope that last used the connection, or whose writes its local transaction holds. */
     private volatile Scope scope = Scope.NONE;
     /** Whether a response was produced while the current local transaction was open. */
-    private volatile boolean isVouchedFor;
+    private volatile boolean wasOpenAtResponse;
     /** Whether an idempotency key's result was stored while the current local transaction was open. */
-    private volatile boolean backsResult;
+    private volatile boolean wasOpenAtKeyResult;
     /** See {@link #allowPlainWrites}. */
     private volatile boolean allowsPlainWrites;
 
@@ -213,8 +213,8 @@ final class Checkout implements PendingWork {
             noteCommittedWrites();
             scope.untrack(this);
             scope = next;
-            isVouchedFor = false;
-            backsResult = false;
+            wasOpenAtResponse = false;
+            wasOpenAtKeyResult = false;
         }
     }
 
@@ -229,11 +229,11 @@ final class Checkout implements PendingWork {
                 hasCommitted = !hadFailed;
                 return value;
             } finally {
-                if (isVouchedFor && !hasCommitted) {
+                if (wasOpenAtResponse && !hasCommitted) {
                     scope.failLate("a local transaction failed to commit after the response was produced");
                 }
-                endBacking(!hasCommitted);
-                isVouchedFor = false;
+                settleKeyResult(!hasCommitted);
+                wasOpenAtResponse = false;
                 allowsPlainWrites = false;
                 announcedAt = null;
             }
@@ -247,7 +247,7 @@ final class Checkout implements PendingWork {
     Object rollBack(Call call) throws Throwable {
         return locked(() -> {
             // Even without a write, because an ORM may not have flushed it.
-            endBacking(true);
+            settleKeyResult(true);
             noteRollBack();
             // HikariCP closes a connection after the proxy's refusal (0A000), which rolls back. If this call failed
             // too, Spring would report that failure instead of the refusal.
@@ -257,7 +257,7 @@ final class Checkout implements PendingWork {
 
     Object close(Call call) throws Throwable {
         return locked(() -> {
-            endBacking(backsResult && hasOpenWrite());
+            settleKeyResult(wasOpenAtKeyResult && hasOpenWrite());
             noteRollBack();
             leave();
             moveTo(Scope.NONE);
@@ -274,19 +274,19 @@ final class Checkout implements PendingWork {
         }
     }
 
-    private void endBacking(boolean isLost) {
-        if (backsResult && isLost) {
+    private void settleKeyResult(boolean isLost) {
+        if (wasOpenAtKeyResult && isLost) {
             scope.rollBackOnly("a local transaction that was open when a key's result was stored did not commit;"
                     + " begin it inside the idempotent transaction");
         }
-        backsResult = false;
+        wasOpenAtKeyResult = false;
     }
 
     private void noteRollBack() {
-        if (isVouchedFor && hasOpenWrite()) {
+        if (wasOpenAtResponse && hasOpenWrite()) {
             scope.failLate("a local transaction rolled back its writes after the response was produced");
         }
-        isVouchedFor = false;
+        wasOpenAtResponse = false;
         allowsPlainWrites = false;
         announcedAt = null;
         wasInTransaction = false;
@@ -388,12 +388,12 @@ final class Checkout implements PendingWork {
 
     @Override
     public void responseProduced() {
-        isVouchedFor = mayBeInTransaction();
+        wasOpenAtResponse = mayBeInTransaction();
     }
 
     @Override
     public void resultStored() {
-        backsResult = mayBeInTransaction();
+        wasOpenAtKeyResult = mayBeInTransaction();
     }
 
     private boolean mayBeInTransaction() {
