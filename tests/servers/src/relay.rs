@@ -1,19 +1,29 @@
 //! A TCP relay that stands for the network and the DNS name in front of a server.
+//!
+//! A [`Relay`] cuts or redirects all its connections. A test that must act at certain bytes gives it a
+//! *hook*: a function that is called with each [`Connection`], and forwards as much as it wants.
+
+mod connection;
 
 use std::{
-    net::{Ipv4Addr, SocketAddr},
+    io,
+    net::{IpAddr, Ipv4Addr, SocketAddr},
     sync::{
         Arc, Mutex, MutexGuard, PoisonError,
-        atomic::{AtomicBool, AtomicU64, Ordering::SeqCst},
+        atomic::{AtomicU64, Ordering::SeqCst},
     },
 };
 
+use anyhow::Context as _;
 use tokio::{
-    io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _},
-    net::{TcpListener, TcpStream},
+    net::{TcpListener, TcpStream, lookup_host},
     sync::watch,
     task::{JoinHandle, JoinSet},
 };
+
+pub use self::connection::{Connection, Direction, Stream};
+
+const FREE_PORT: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 0);
 
 /// What happens to a connection. None of these can be undone.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -45,8 +55,15 @@ pub struct Relay {
     task: JoinHandle<()>,
 }
 
-fn lock(route: &Mutex<Route>) -> MutexGuard<'_, Route> {
-    route.lock().unwrap_or_else(PoisonError::into_inner)
+/// Whether `bytes` contain `text`, which must not be empty.
+#[must_use]
+pub fn contains(bytes: &[u8], text: &str) -> bool {
+    let mut windows = bytes.windows(text.len());
+    windows.any(|window| window == text.as_bytes())
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Relay {
@@ -54,15 +71,49 @@ impl Relay {
     ///
     /// # Errors
     /// If no port is free.
-    pub async fn to(target: SocketAddr) -> std::io::Result<Self> {
-        Self::at((Ipv4Addr::LOCALHOST, 0).into(), target).await
+    pub async fn to(target: SocketAddr) -> io::Result<Self> {
+        Self::at(FREE_PORT, target).await
     }
 
     /// Starts a relay at this address.
     ///
     /// # Errors
     /// If the address is in use.
-    pub async fn at(address: SocketAddr, target: SocketAddr) -> std::io::Result<Self> {
+    pub async fn at(address: SocketAddr, target: SocketAddr) -> io::Result<Self> {
+        Self::with_hook(address, target, Connection::forward).await
+    }
+
+    /// Starts a relay with a hook in front of a database. Returns the database's URL through it.
+    ///
+    /// # Errors
+    /// If the URL lacks a user, a port or a database, or if no port is free.
+    pub async fn to_database<F>(
+        url: &str,
+        hook: impl Fn(Connection) -> F + Send + Sync + 'static,
+    ) -> anyhow::Result<(String, Self)>
+    where
+        F: Future<Output = io::Result<()>> + Send + 'static,
+    {
+        let (user, rest) = url.split_once('@').context("the URL has no user")?;
+        let (server, database) = rest.split_once('/').context("the URL has no database")?;
+        let target = lookup_host(server).await?.min_by_key(SocketAddr::is_ipv6);
+        let relay = Self::with_hook(FREE_PORT, target.context("no address")?, hook).await?;
+        Ok((format!("{user}@{}/{database}", relay.address), relay))
+    }
+
+    /// Starts a relay that calls `hook` with each connection. The hook's error only ends that
+    /// connection.
+    ///
+    /// # Errors
+    /// If the address is in use.
+    pub async fn with_hook<F>(
+        address: SocketAddr,
+        target: SocketAddr,
+        hook: impl Fn(Connection) -> F + Send + Sync + 'static,
+    ) -> io::Result<Self>
+    where
+        F: Future<Output = io::Result<()>> + Send + 'static,
+    {
         let listener = TcpListener::bind(address).await?;
         let route = Arc::new(Mutex::new(Route {
             target: Some(target),
@@ -71,7 +122,7 @@ impl Relay {
         }));
         Ok(Self {
             address: listener.local_addr()?,
-            task: tokio::spawn(accept(listener, Arc::clone(&route))),
+            task: tokio::spawn(accept(listener, Arc::clone(&route), Arc::new(hook))),
             route,
         })
     }
@@ -107,73 +158,42 @@ impl Drop for Relay {
     }
 }
 
-async fn accept(listener: TcpListener, route: Arc<Mutex<Route>>) {
+async fn accept<F>(
+    listener: TcpListener,
+    route: Arc<Mutex<Route>>,
+    hook: Arc<impl Fn(Connection) -> F + Send + Sync + 'static>,
+) where
+    F: Future<Output = io::Result<()>> + Send + 'static,
+{
     let mut connections = JoinSet::new();
     while let Ok((client, _)) = listener.accept().await {
         while connections.try_join_next().is_some() {}
         let mut route = lock(&route);
         let trips = Arc::default();
         route.trips.push(Arc::clone(&trips));
-        connections.spawn(relay(client, route.target, route.cut.subscribe(), trips));
+        let cut = route.cut.subscribe();
+        connections.spawn(relay(client, route.target, cut, trips, Arc::clone(&hook)));
     }
 }
 
-async fn relay(
+async fn relay<F: Future<Output = io::Result<()>>>(
     mut client: TcpStream,
     target: Option<SocketAddr>,
-    cut: watch::Receiver<Option<Cut>>,
+    mut cut: watch::Receiver<Option<Cut>>,
     trips: Arc<AtomicU64>,
-) -> std::io::Result<()> {
+    hook: Arc<impl Fn(Connection) -> F>,
+) -> io::Result<()> {
     let Some(target) = target else {
-        return copy(client, tokio::io::sink(), || false).await;
+        tokio::io::copy(&mut client, &mut tokio::io::sink()).await?;
+        return Ok(());
     };
-    let mut server = TcpStream::connect(target).await?;
-    client.set_nodelay(true)?;
-    server.set_nodelay(true)?;
-    let ((from_client, to_client), (from_server, to_server)) = (client.split(), server.split());
-    let now = || *cut.borrow();
-    let server_sent_last = AtomicBool::new(true);
-    let on_request = || {
-        if server_sent_last.swap(false, SeqCst) {
-            trips.fetch_add(1, SeqCst);
-        }
-        now() != Some(Cut::Silent)
-    };
-    let on_answer = || {
-        server_sent_last.store(true, SeqCst);
-        now().is_none()
-    };
-    let answers = async {
-        let ended = copy(from_server, to_client, on_answer).await;
-        // After a cut, the client does not learn that the server has closed the connection.
-        match now() {
-            None => ended,
-            Some(_) => std::future::pending().await,
-        }
-    };
-    let mut closing = cut.clone();
+    let connection = Connection::open(client, target, cut.clone(), trips).await?;
     let closed = async {
-        let closed = closing.wait_for(|cut| *cut == Some(Cut::Closed));
+        let closed = cut.wait_for(|cut| *cut == Some(Cut::Closed));
         closed.await.is_ok()
     };
     tokio::select! {
-        ended = copy(from_client, to_server, on_request) => ended,
-        ended = answers => ended,
+        ended = hook(connection) => ended,
         true = closed => Ok(()),
-    }
-}
-
-async fn copy(
-    mut from: impl AsyncRead + Unpin,
-    mut to: impl AsyncWrite + Unpin,
-    arrives: impl Fn() -> bool,
-) -> std::io::Result<()> {
-    let mut buffer = vec![0; 64 * 1024];
-    loop {
-        match from.read(&mut buffer).await? {
-            0 => return Ok(()),
-            length if arrives() => to.write_all(&buffer[..length]).await?,
-            _ => {}
-        }
     }
 }

@@ -5,7 +5,7 @@ use futures_util::FutureExt as _;
 use tokio::time::timeout;
 
 use super::{
-    Fixture, STOCK, TestDatabase, key, own, proxy,
+    Fixture, STOCK, TestDatabase, key, network, own,
     registrar::{Event, ScriptedResponse},
     run,
     xa::{SOON, Server, assert_doomed_or_withdrawn},
@@ -146,10 +146,10 @@ pub(super) async fn a_commit_dropped_while_it_registers_is_withdrawn<DB: TestDat
 
 pub(super) async fn branch_is_doomed_if_its_commit_response_is_lost<DB: Server>() {
     let f = Fixture::<DB>::new(STOCK).await;
-    let (mut url, trips) = proxy::start(&f.url).await;
+    let (mut url, network) = network::start(&f.url).await;
     if DB::ON == super::On::MariaDb {
         url += "?ssl-mode=disabled";
-        trips.spare_readers();
+        network.spare_readers();
     }
     let pool = f.another(&url, |builder| builder);
     let mut tx = pool.begin_in(xid(1)).await.expect("begins");
@@ -160,9 +160,9 @@ pub(super) async fn branch_is_doomed_if_its_commit_response_is_lost<DB: Server>(
     .await
     .expect("updates");
     // The database commits, but its response is lost.
-    trips.drop_responses(true);
+    network.drop_responses(true);
     let error = tx.commit().await.expect_err("the outcome is unknown");
-    trips.drop_responses(false);
+    network.drop_responses(false);
     assert!(
         matches!(own(&error), Error::CommitUnknown { .. }),
         "{error}"

@@ -13,7 +13,7 @@ use sqlx::pool::PoolOptions;
 use tokio::time::{sleep, timeout};
 
 use super::{
-    Fixture, STOCK, TestDatabase, proxy, run,
+    Fixture, STOCK, TestDatabase, network, run,
     xa::{SOON, Server},
 };
 use crate::{limits, store::AtPool};
@@ -36,14 +36,14 @@ async fn fixture<DB: TestDatabase>() -> Fixture<DB> {
 
 pub(super) async fn reusing_a_cached_connection_costs_no_round_trip<DB: Server>() {
     let f = fixture::<DB>().await;
-    let (url, trips) = proxy::start(&f.url).await;
+    let (url, network) = network::start(&f.url).await;
     let pool = f.another(&url, |builder| builder.max_connections(1));
     let mut least = usize::MAX;
     // Take the fewest round trips of several transactions, because a connection that went back to
     // sqlx's pool meanwhile costs a ping.
     for _ in 0..limits::LOANS - 1 {
         transaction(&pool).await;
-        least = least.min(trips.take());
+        least = least.min(network.take_trips());
     }
     assert_eq!(least, 3, "BEGIN, UPDATE, COMMIT");
 }

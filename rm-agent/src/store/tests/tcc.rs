@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 
 use super::{
-    Fixture, TestDatabase, key, numbers, proxy,
+    Fixture, TestDatabase, key, network, numbers,
     registrar::{Event, ScriptedResponse, TestRegistrar},
     run, xid,
 };
@@ -673,7 +673,7 @@ pub(super) async fn tcc_try_with_a_lost_session_has_an_unknown_outcome<DB: TestD
 
 pub(super) async fn each_tcc_phase_adds_two_round_trips<DB: TestDatabase>() {
     let base = Fixture::<DB>::new(SETUP).await;
-    let (url, trips) = proxy::start(&base.url).await;
+    let (url, network) = network::start(&base.url).await;
     let pool = base.another(&url, |builder| builder.max_connections(1));
     let f = Served::new(&pool, &base.registrar);
     let mut least = [usize::MAX; 3];
@@ -681,13 +681,13 @@ pub(super) async fn each_tcc_phase_adds_two_round_trips<DB: TestDatabase>() {
     for round in 0..6 {
         let (one, two) = (2 * round + 1, 2 * round + 2);
         f.freeze.call_in(xid(one), five_of(1)).await.expect("tried");
-        trips.take();
+        network.take_trips();
         f.freeze.call_in(xid(two), five_of(1)).await.expect("tried");
-        least[0] = least[0].min(trips.take());
+        least[0] = least[0].min(network.take_trips());
         f.confirm(key(one)).await.expect("confirmed");
-        least[1] = least[1].min(trips.take());
+        least[1] = least[1].min(network.take_trips());
         f.cancel(key(two), true).await.expect("cancelled");
-        least[2] = least[2].min(trips.take());
+        least[2] = least[2].min(network.take_trips());
     }
     assert_eq!(least, [3, 3, 3], "including the handler's one statement");
 }

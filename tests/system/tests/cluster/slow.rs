@@ -1,16 +1,10 @@
 //! Checks that slow disks and networks slow a cluster down without stopping it.
 
-use std::{fs, net::SocketAddr, process::Command, time::Duration};
+use std::{fs, process::Command, time::Duration};
 
+use accede_test_servers::relay::{Connection, Relay};
 use accede_tests::{daemon::binary, eventually};
 use anyhow::{Result, ensure};
-use tokio::{
-    io::{AsyncReadExt as _, AsyncWriteExt as _},
-    net::{TcpListener, TcpStream, tcp},
-    sync::mpsc,
-    task::JoinSet,
-    time::sleep,
-};
 
 use crate::world::{SOON, World};
 
@@ -139,45 +133,18 @@ async fn leader_with_a_hung_disk_transfers_leadership() -> Result<()> {
     world.until_ready(leader).await
 }
 
-/// Forwards each chunk after 100 ms, without limiting the number of chunks in flight.
-async fn delay(mut from: tcp::OwnedReadHalf, mut to: tcp::OwnedWriteHalf) {
-    let (sender, mut chunks) = mpsc::unbounded_channel();
-    let read = async move {
-        let mut chunk = Vec::with_capacity(1 << 16);
-        while from.read_buf(&mut chunk).await.is_ok_and(|bytes| bytes > 0) {
-            let _ = sender.send((sleep(Duration::from_millis(100)), chunk.split_off(0)));
-        }
-    };
-    let write = async move {
-        while let Some((arrival, chunk)) = chunks.recv().await {
-            arrival.await;
-            let _ = to.write_all(&chunk).await;
-        }
-    };
-    tokio::join!(read, write);
-}
-
-async fn relay(listener: TcpListener, to: SocketAddr) -> Result<()> {
-    let mut connections = JoinSet::new();
-    loop {
-        let (near, _) = listener.accept().await?;
-        if let Ok(far) = TcpStream::connect(to).await {
-            near.set_nodelay(true)?;
-            far.set_nodelay(true)?;
-            let ((near_in, near_out), (far_in, far_out)) = (near.into_split(), far.into_split());
-            connections.spawn(delay(near_in, far_out));
-            connections.spawn(delay(far_in, near_out));
-        }
-    }
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn cluster_bootstraps_and_fails_over_with_200_ms_round_trips() -> Result<()> {
-    let (mut world, mut relays) = (World::new()?, JoinSet::new());
+    let delay = async |connection: Connection| {
+        connection.forward_after(Duration::from_millis(100)).await;
+        Ok(())
+    };
+    let mut world = World::new()?;
+    let mut relays = Vec::new();
     world.more_settings = "peer_listen = 'IP:17702'\n".to_owned();
     for member in 0..3 {
-        let listener = TcpListener::bind(world.name(member)).await?;
-        relays.spawn(relay(listener, (world.ip(member), 17_702).into()));
+        let target = (world.ip(member), 17_702).into();
+        relays.push(Relay::with_hook(world.name(member).parse()?, target, delay).await?);
         world.start(member)?;
     }
     for member in 0..3 {

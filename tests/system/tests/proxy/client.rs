@@ -4,6 +4,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 use accede_proto::Xid;
 use accede_proxy_wire::message::{self, Header, backend, frontend, string};
+use accede_test_servers::relay::Stream;
 use anyhow::{Context as _, Result, bail, ensure};
 use bytes::BytesMut;
 use postgres_protocol::{
@@ -16,10 +17,7 @@ use tokio::{
     time::timeout,
 };
 
-use crate::{
-    fixture::SOON,
-    tls::{self, Stream},
-};
+use crate::{fixture::SOON, tls};
 
 /// The password of every role, on a server that asks for one.
 const PASSWORD: &[u8] = b"secret";

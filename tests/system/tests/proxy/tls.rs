@@ -3,10 +3,10 @@
 use std::{path::Path, sync::Arc};
 
 use accede_proxy_wire::startup::TLS_REQUEST;
-use accede_test_servers::postgres::managed_tls;
+use accede_test_servers::{postgres::managed_tls, relay::Stream};
 use anyhow::Result;
 use tokio::{
-    io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _},
+    io::{AsyncReadExt as _, AsyncWriteExt as _},
     net::TcpStream,
 };
 use tokio_rustls::{
@@ -19,34 +19,37 @@ use tokio_rustls::{
     },
 };
 
-pub(crate) trait Stream: AsyncRead + AsyncWrite + Send + Sync + Unpin {}
-
-impl<T: AsyncRead + AsyncWrite + Send + Sync + Unpin> Stream for T {}
-
 /// Connects to a server or a proxy, with TLS if that has the certificate of the managed servers.
 pub(crate) async fn connect(port: u16) -> Result<Box<dyn Stream>> {
-    let mut stream = open(port).await?;
+    match negotiate(open(port).await?).await? {
+        Some(stream) => Ok(stream),
+        // A proxy with a certificate of its own also serves clients without TLS.
+        None => open(port).await,
+    }
+}
+
+/// Asks for TLS if the servers are managed. Returns `None` if the handshake fails.
+pub(crate) async fn negotiate(mut stream: Box<dyn Stream>) -> Result<Option<Box<dyn Stream>>> {
     if let Some(folder) = managed_tls() {
         stream.write_all(&TLS_REQUEST).await?;
         if stream.read_u8().await? == b'S' {
-            match handshake(stream, &folder.join("ca.pem")).await {
-                Ok(encrypted) => return Ok(Box::new(encrypted)),
-                // A proxy with a certificate of its own also serves clients without TLS.
-                Err(_) => stream = open(port).await?,
-            }
+            let Ok(encrypted) = handshake(stream, &folder.join("ca.pem")).await else {
+                return Ok(None);
+            };
+            stream = Box::new(encrypted);
         }
     }
+    Ok(Some(stream))
+}
+
+async fn open(port: u16) -> Result<Box<dyn Stream>> {
+    let stream = TcpStream::connect(("127.0.0.1", port)).await?;
+    stream.set_nodelay(true)?;
     Ok(Box::new(stream))
 }
 
-async fn open(port: u16) -> Result<TcpStream> {
-    let stream = TcpStream::connect(("127.0.0.1", port)).await?;
-    stream.set_nodelay(true)?;
-    Ok(stream)
-}
-
 /// Expects a certificate for localhost from this CA.
-pub(crate) async fn handshake(stream: TcpStream, ca: &Path) -> Result<TlsStream<TcpStream>> {
+pub(crate) async fn handshake<S: Stream>(stream: S, ca: &Path) -> Result<TlsStream<S>> {
     let mut roots = RootCertStore::empty();
     roots.add(CertificateDer::from_pem_file(ca)?)?;
     let mut config = ClientConfig::builder_with_provider(ring::default_provider().into())

@@ -1,17 +1,19 @@
-//! A relay between the proxy and the database that stops a branch's commit at a chosen point.
+//! Stops a branch's commit at a chosen point, between the proxy and the database.
 
-use std::sync::{Arc, Mutex};
-
-use accede_proxy_wire::startup::TLS_REQUEST;
-use anyhow::Result;
-use tokio::{
-    io::{AsyncReadExt as _, AsyncWriteExt as _},
-    net::{TcpListener, TcpStream},
-    sync::{Notify, watch},
-    task::JoinSet,
+use std::{
+    io,
+    sync::{Arc, Mutex},
 };
 
-use crate::fixture::{SOON, port_and_database};
+use accede_proxy_wire::startup::TLS_REQUEST;
+use accede_test_servers::relay::{Connection, Direction, Relay, contains};
+use anyhow::Result;
+use tokio::{
+    io::AsyncWriteExt as _,
+    sync::{Notify, watch},
+};
+
+use crate::{fixture::SOON, tls};
 
 /// A part of a statement, and a part of its response.
 pub(crate) type Exchange = (&'static str, &'static str);
@@ -34,7 +36,7 @@ pub(crate) struct Tripwire {
     /// The URL of the database, through the relay.
     pub(crate) url: String,
     state: Arc<State>,
-    _tasks: JoinSet<()>,
+    _relay: Relay,
 }
 
 struct State {
@@ -54,26 +56,18 @@ impl Tripwire {
     }
 
     pub(crate) async fn unarmed(url: &str) -> Result<Self> {
-        let port = port_and_database(url)?.0;
-        let listener = TcpListener::bind("127.0.0.1:0").await?;
-        let own_port = listener.local_addr()?.port();
-        let url = url.replace(&format!(":{port}/"), &format!(":{own_port}/"));
         let state = Arc::new(State {
             armed: Mutex::new(None),
             reached: Notify::new(),
             verdict: watch::Sender::new(None),
         });
-        let (mut tasks, shared) = (JoinSet::new(), Arc::clone(&state));
-        tasks.spawn(async move {
-            let mut connections = JoinSet::new();
-            while let Ok((proxy, _)) = listener.accept().await {
-                connections.spawn(relay(proxy, port, Arc::clone(&shared)));
-            }
-        });
+        let shared = Arc::clone(&state);
+        let hook = move |connection| pause_when_tripped(connection, Arc::clone(&shared));
+        let (url, relay) = Relay::to_database(url, hook).await?;
         Ok(Self {
             url,
             state,
-            _tasks: tasks,
+            _relay: relay,
         })
     }
 
@@ -96,53 +90,56 @@ impl Tripwire {
     }
 }
 
-fn has(bytes: &[u8], part: &str) -> bool {
-    bytes
-        .windows(part.len())
-        .any(|window| window == part.as_bytes())
-}
-
 impl State {
     /// Whether to pause before passing these bytes on. `awaited` is the response that this
     /// connection expects to one of the statements.
-    fn trips(&self, request: &[u8], answer: &[u8], awaited: &mut Option<&'static str>) -> bool {
+    fn trips(
+        &self,
+        direction: Direction,
+        bytes: &[u8],
+        awaited: &mut Option<&'static str>,
+    ) -> bool {
         let mut armed = self.armed.lock().expect("no relay panics");
         let Some((point, statements)) = &*armed else {
             *awaited = None;
             return false;
         };
-        let sent = statements.iter().find(|(sql, _)| has(request, sql));
+        let has = |wanted, text| direction == wanted && contains(bytes, text);
+        let sent = statements
+            .iter()
+            .find(|(sql, _)| has(Direction::Request, *sql));
         *awaited = sent.map(|&(_, response)| response).or(*awaited);
-        let is_there = |response| *point == Point::Registered || has(answer, response);
-        awaited.take_if(|response| is_there(response)).is_some() && armed.take().is_some()
+        let is_there = |response| *point == Point::Registered || has(Direction::Answer, response);
+        awaited.take_if(|response| is_there(*response)).is_some() && armed.take().is_some()
+    }
+
+    /// Tells the test that the point is reached, and returns whether to resume.
+    async fn pause(&self) -> bool {
+        self.reached.notify_one();
+        let mut verdicts = self.verdict.subscribe();
+        let verdict = verdicts.wait_for(Option::is_some).await;
+        verdict.is_ok_and(|verdict| *verdict == Some(true))
     }
 }
 
-async fn relay(mut proxy: TcpStream, port: u16, state: Arc<State>) -> Result<()> {
-    let mut server = crate::tls::connect(port).await?;
-    proxy.set_nodelay(true)?;
+async fn pause_when_tripped(mut connection: Connection, state: Arc<State>) -> io::Result<()> {
+    // The statements must stay readable here, so TLS covers only the way on to the server.
+    let server = tls::negotiate(connection.server).await;
+    connection.server = server
+        .ok()
+        .flatten()
+        .ok_or(io::ErrorKind::ConnectionRefused)?;
     let mut awaited = None;
     loop {
-        let (mut request, mut answer) = (Vec::with_capacity(1 << 16), Vec::with_capacity(1 << 16));
-        let read = tokio::select! {
-            read = proxy.read_buf(&mut request) => read?,
-            read = server.read_buf(&mut answer) => read?,
+        let stops = |direction, bytes: &[u8]| {
+            bytes == TLS_REQUEST || state.trips(direction, bytes, &mut awaited)
         };
-        // The statements must stay readable here, so TLS covers only the way on to the server.
-        if request == TLS_REQUEST {
-            proxy.write_all(b"N").await?;
-            continue;
-        }
-        let mut goes_on = read > 0;
-        if state.trips(&request, &answer, &mut awaited) {
-            state.reached.notify_one();
-            goes_on = *state.verdict.subscribe().wait_for(Option::is_some).await? == Some(true);
-        }
-        if !goes_on {
+        connection.forward_until(stops).await?;
+        if connection.request == TLS_REQUEST {
+            connection.request.clear();
+            connection.client.write_all(b"N").await?;
+        } else if !state.pause().await {
             return Ok(());
         }
-        server.write_all(&request).await?;
-        server.flush().await?;
-        proxy.write_all(&answer).await?;
     }
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use sqlx::{AssertSqlSafe, MySql};
 use tokio::time::timeout;
 
-use super::{AtPool, Fixture, codes, proxy, registrar::Event, xid};
+use super::{AtPool, Fixture, codes, network, registrar::Event, xid};
 use crate::{
     Error,
     limits::COMMIT_SILENCE,
@@ -35,8 +35,8 @@ fn error_packet(number: u16) -> Vec<u8> {
 async fn proxy_error_during_commit_makes_outcome_unknown() {
     const SERVER_LOST: u16 = 2013;
     let g = XaFixture::<MySql>::new().await;
-    let (url, trips) = proxy::start(&format!("{}?ssl-mode=disabled", g.f.url)).await;
-    trips.spare_readers();
+    let (url, network) = network::start(&format!("{}?ssl-mode=disabled", g.f.url)).await;
+    network.spare_readers();
     let pool = g.f.another(&url, |builder| builder);
     let errors = [
         SERVER_LOST,
@@ -47,7 +47,7 @@ async fn proxy_error_during_commit_makes_outcome_unknown() {
     for (number, sent) in (1..).zip(errors) {
         let mut tx = pool.begin_in(xid(number)).await.expect("begin");
         run(&mut tx, TAKE).await.expect("update");
-        trips.answer_by(error_packet(sent));
+        network.answer_by(error_packet(sent));
         let error = tx.commit().await.expect_err("unknown");
         assert!(
             matches!(own(&error), Error::CommitUnknown { .. }),
@@ -61,7 +61,7 @@ async fn proxy_error_during_commit_makes_outcome_unknown() {
     }
     let mut tx = pool.xa().begin_in(xid(9)).await.expect("begin");
     run(&mut tx, TAKE).await.expect("update");
-    trips.answer_by(error_packet(SERVER_LOST));
+    network.answer_by(error_packet(SERVER_LOST));
     let error = tx.commit().await.expect_err("unknown");
     g.roll_back_patiently(9).await;
     assert!(
@@ -75,12 +75,12 @@ async fn proxy_error_during_commit_makes_outcome_unknown() {
 async fn a_commit_whose_response_stops_halfway_ends_as_unknown() {
     const OK_AND_MORE_RESULTS: [u8; 11] = [7, 0, 0, 1, 0, 0, 0, 0x09, 0, 0, 0];
     let g = XaFixture::<MySql>::new().await;
-    let (url, trips) = proxy::start(&format!("{}?ssl-mode=disabled", g.f.url)).await;
-    trips.spare_readers();
+    let (url, network) = network::start(&format!("{}?ssl-mode=disabled", g.f.url)).await;
+    network.spare_readers();
     let pool = g.f.another(&url, |builder| builder);
     let mut tx = pool.begin_in(xid(1)).await.expect("begin");
     run(&mut tx, TAKE).await.expect("update");
-    trips.fall_silent_after(OK_AND_MORE_RESULTS.into());
+    network.fall_silent_after(OK_AND_MORE_RESULTS.into());
     let committed = timeout(COMMIT_TIMEOUT, tx.commit()).await.expect("it ends");
     let error = committed.expect_err("unknown");
     assert!(error.to_string().contains("stopped halfway"), "{error}");

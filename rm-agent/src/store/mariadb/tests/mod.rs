@@ -47,7 +47,7 @@ use super::{AtPool, AtPoolBuilder, codes, phase_two};
 use crate::store::{
     phase_two::finish::{BranchKey, PhaseTwoError, UndoPolicy},
     tests::{
-        self as suite, TestDatabase, inside, proxy,
+        self as suite, TestDatabase, inside, network,
         registrar::{self, TestRegistrar},
         xid,
     },

@@ -8,7 +8,7 @@ use super::{
         phase_two::roll_back,
         server::Server,
     },
-    AtPool, BranchKey, Fixture, UndoPolicy, proxy, server, xid,
+    AtPool, BranchKey, Fixture, UndoPolicy, network, server, xid,
 };
 use crate::{
     at::statement::TableName,
@@ -23,7 +23,7 @@ const ATTEMPTS: usize = 10;
 /// The round trips of a transaction with this one statement: as a plain transaction, and as a
 /// branch.
 async fn trips(f: &Fixture, setup: &str, sql: &'static str) -> (usize, usize) {
-    let (url, counter) = proxy::start(&f.url).await;
+    let (url, network) = network::start(&f.url).await;
     let pool = AtPool::builder(&url)
         .resource("test-db")
         // Disable the ping of idle connections, which would add a round trip.
@@ -45,14 +45,14 @@ async fn trips(f: &Fixture, setup: &str, sql: &'static str) -> (usize, usize) {
             while pool.plain().size() > 0 && pool.plain().num_idle() == 0 {
                 tokio::task::yield_now().await;
             }
-            counter.take();
+            network.take_trips();
             let mut tx = match kind {
                 0 => pool.begin_plain().await.expect("begin"),
                 _ => pool.begin_in(xid(round + 1)).await.expect("begin"),
             };
             sqlx::query(sql).bind(7).execute(&mut tx).await.expect(sql);
             tx.commit().await.expect("commit");
-            *count = counter.take().min(*count);
+            *count = network.take_trips().min(*count);
         }
     }
     pool.plain().close().await;
@@ -130,7 +130,7 @@ async fn commit_reads_the_definitions_of_all_its_tables_in_one_round_trip() {
         "CREATE TABLE a (id INT PRIMARY KEY AUTO_INCREMENT); CREATE TABLE b LIKE a; CREATE TABLE c LIKE a",
     )
     .await;
-    let (url, counter) = proxy::start(&f.url).await;
+    let (url, network) = network::start(&f.url).await;
     let pool = f.another(&url, |builder| builder);
     // One for the definitions, and one for the undo record with the commit.
     assert_count("COMMIT", 2, async || {
@@ -139,9 +139,9 @@ async fn commit_reads_the_definitions_of_all_its_tables_in_one_round_trip() {
             let insert = format!("INSERT INTO {table} VALUES (NULL)");
             run(&mut tx, &insert).await.expect("inserts");
         }
-        counter.take();
+        network.take_trips();
         tx.commit().await.expect("commit");
-        counter.take()
+        network.take_trips()
     })
     .await;
 }
@@ -163,7 +163,7 @@ async fn assert_count<T: Copy + PartialEq + std::fmt::Debug>(
 
 /// The round trips needed to undo a branch with this one statement.
 async fn trips_of_rollback(f: &Fixture, setup: &str, sql: &'static str) -> usize {
-    let (url, counter) = proxy::start(&f.url).await;
+    let (url, network) = network::start(&f.url).await;
     let pool = AtPool::builder(&url)
         .resource("test-db")
         .build(f.registrar.clone())
@@ -182,7 +182,7 @@ async fn trips_of_rollback(f: &Fixture, setup: &str, sql: &'static str) -> usize
         f.registrar.release();
         f.branch(xid(round + 1), &[sql]).await.expect("commit");
         settled().await;
-        counter.take();
+        network.take_trips();
         let xid = xid(round + 1);
         let branch = f.registrar.done_branches(xid).pop().expect("committed");
         let key = BranchKey { xid, branch };
@@ -190,7 +190,7 @@ async fn trips_of_rollback(f: &Fixture, setup: &str, sql: &'static str) -> usize
             .await
             .expect("undone");
         settled().await;
-        count = counter.take() - release;
+        count = network.take_trips() - release;
     }
     pool.phase_two().close().await;
     count
@@ -215,7 +215,7 @@ async fn a_rollback_needs_six_or_seven_round_trips() {
 #[tokio::test]
 async fn batch_rollback_shares_round_trips_and_restores_lock_timeout() {
     let f = Fixture::new("CREATE TABLE t (id INT PRIMARY KEY);").await;
-    let (url, counter) = proxy::start(&f.url).await;
+    let (url, network) = network::start(&f.url).await;
     let pool = f.another(&url, |builder| builder);
     let settled = async || {
         while pool.phase_two().num_idle() < pool.phase_two().size() as usize {
@@ -234,10 +234,10 @@ async fn batch_rollback_shares_round_trips_and_restores_lock_timeout() {
                 branch: 1,
             });
         }
-        counter.take();
+        network.take_trips();
         assert_eq!(MySql::roll_back_batch(&pool, &keys).await, Ok(keys));
         settled().await;
-        trips = counter.take().min(trips);
+        trips = network.take_trips().min(trips);
     }
     // The driver pings a connection when it is returned, and also if it has been idle for a while.
     // Once a second, a query between such pings asks whether there is a replica to wait for.

@@ -46,7 +46,7 @@ use super::{
     phase_two::{self, BranchKey, PhaseTwoError, UndoPolicy},
 };
 use crate::store::tests::{
-    self as suite, inside, proxy,
+    self as suite, inside, network,
     registrar::{self, TestRegistrar},
     roll_back_as_agents_do, xid,
 };

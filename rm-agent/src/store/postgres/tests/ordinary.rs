@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::{Fixture, captured, proxy, xid};
+use super::{Fixture, captured, network, xid};
 use crate::{
     Error, global_lock, is_retryable, local,
     store::tests::{ordinary::compared, run},
@@ -118,19 +118,19 @@ async fn branch_follows_a_search_path_that_ordinary_work_has_left() {
 #[tokio::test]
 async fn ordinary_write_takes_four_round_trips() {
     let f = Fixture::new(STOCK).await;
-    let (url, trips) = proxy::start(&f.url).await;
+    let (url, network) = network::start(&f.url).await;
     let pool = f.another(&url, |pool| pool);
     let mut connection = local(pool.acquire()).await.expect("connects");
     let mut fewest = [usize::MAX; 2];
     // Preparing the statement and renewing its plan cost further round trips.
     for _ in 0..10 {
-        trips.take();
+        network.take_trips();
         local(run(&mut *connection, TAKE)).await.expect("runs");
-        fewest[0] = fewest[0].min(trips.take());
+        fewest[0] = fewest[0].min(network.take_trips());
         global_lock(run(&mut *connection, TAKE))
             .await
             .expect("runs");
-        fewest[1] = fewest[1].min(trips.take());
+        fewest[1] = fewest[1].min(network.take_trips());
     }
     assert_eq!(fewest, [4, 3]);
 }

@@ -1,11 +1,9 @@
 //! Tests poolers that lose their database, and databases that are up but cannot do work.
 
-use std::sync::Arc;
-
 use sqlx::Connection as _;
 
 use super::{
-    BranchKey, Fixture, PhaseTwoError, UndoPolicy, phase_two, proxy,
+    BranchKey, Fixture, PhaseTwoError, UndoPolicy, network, phase_two,
     registrar::{Event, TestRegistrar},
     unprivileged, xid,
 };
@@ -50,13 +48,13 @@ fn server_is_lost() -> Vec<u8> {
 }
 
 /// A pool behind a pooler that can lose the server.
-async fn behind_proxy(f: &Fixture) -> (AtPool, Arc<proxy::RoundTrips>) {
-    let (url, trips) = proxy::start(&f.url).await;
+async fn behind_relay(f: &Fixture) -> (AtPool, network::Network) {
+    let (url, network) = network::start(&f.url).await;
     let pool = AtPool::builder(&url)
         .resource("test-db")
         .build(f.registrar.clone())
         .expect("a pool");
-    (pool, trips)
+    (pool, network)
 }
 
 fn assert_commit_unknown(result: Result<(), sqlx::Error>, registrar: &TestRegistrar, number: u64) {
@@ -73,10 +71,10 @@ fn assert_commit_unknown(result: Result<(), sqlx::Error>, registrar: &TestRegist
 #[tokio::test]
 async fn commit_outcome_is_unknown_if_pooler_loses_server() {
     let f = Fixture::new(STOCK).await;
-    let (pool, trips) = behind_proxy(&f).await;
+    let (pool, network) = behind_relay(&f).await;
     let mut tx = pool.begin_in(xid(1)).await.expect("begins");
     sqlx::query(TAKE).execute(&mut tx).await.expect("updates");
-    trips.answer_by(server_is_lost());
+    network.answer_by(server_is_lost());
     assert_commit_unknown(tx.commit().await, &f.registrar, 1);
     assert_eq!(
         f.dump("stock").await,
@@ -93,14 +91,14 @@ async fn xa_branch_can_be_rolled_back_after_pooler_loses_server_during_prepare()
     ledger::claim_cluster(f.pool.phase_two(), *uuid::Uuid::new_v4().as_bytes())
         .await
         .expect("the cluster is claimed");
-    let (pool, trips) = behind_proxy(&f).await;
+    let (pool, network) = behind_relay(&f).await;
     let xa = pool.xa();
     // The first round warms the caches, so that the injected error hits the PREPARE of the second.
     for number in [3, 1] {
         let mut tx = xa.begin_in(xid(number)).await.expect("begins");
         sqlx::query(TAKE).execute(&mut tx).await.expect("updates");
         if number == 1 {
-            trips.answer_by(server_is_lost());
+            network.answer_by(server_is_lost());
             assert_commit_unknown(tx.commit().await, &f.registrar, 1);
         } else {
             tx.commit().await.expect("prepares");
@@ -117,7 +115,7 @@ async fn xa_branch_can_be_rolled_back_after_pooler_loses_server_during_prepare()
     sqlx::query(TAKE).execute(&mut tx).await.expect("updates");
     tx.commit().await.expect("kept open");
     assert_eq!(pool.kept_open().len(), 1);
-    trips.answer_by(server_is_lost());
+    network.answer_by(server_is_lost());
     let ended = ends(&pool).commit_open(key(2), &[]).await;
     assert_eq!(ended, Ok(Ended::Finished), "found in the database");
     assert_eq!(f.dump("stock").await, ["(1,9)", "(2,20)"]);

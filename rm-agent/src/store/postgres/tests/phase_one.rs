@@ -2,7 +2,7 @@
 
 use sqlx::Row as _;
 
-use super::{Fixture, inside, proxy, registrar::Event, xid};
+use super::{Fixture, inside, network, registrar::Event, xid};
 use crate::{AtPool, Error};
 
 const STOCK: &str = "
@@ -101,7 +101,7 @@ async fn a_foreign_key_costs_a_branch_no_round_trip() {
          CREATE TABLE child (id int PRIMARY KEY, p int REFERENCES parent)",
     )
     .await;
-    let (url, trips) = proxy::start(&f.url).await;
+    let (url, network) = network::start(&f.url).await;
     let pool = AtPool::builder(&url)
         .resource("test-db")
         .max_connections(1)
@@ -111,13 +111,13 @@ async fn a_foreign_key_costs_a_branch_no_round_trip() {
     // The first round prepares the statements and reads the catalog.
     for round in 1..=2 {
         settled(&pool).await;
-        trips.take();
+        network.take_trips();
         let mut tx = pool.begin_in(xid(round)).await.expect("begin");
         let insert = sqlx::query("INSERT INTO child VALUES ($1, 7)").bind(round as i32);
         insert.execute(&mut tx).await.expect("insert");
         tx.commit().await.expect("commit");
         settled(&pool).await;
-        count = trips.take();
+        count = network.take_trips();
     }
     // sqlx pings a connection when it is returned to the pool.
     let release = 1;
@@ -127,7 +127,7 @@ async fn a_foreign_key_costs_a_branch_no_round_trip() {
 #[tokio::test]
 async fn branch_costs_three_round_trips_and_one_registration() {
     let f = Fixture::new(STOCK).await;
-    let (url, trips) = proxy::start(&f.url).await;
+    let (url, network) = network::start(&f.url).await;
     let pool = AtPool::builder(&url)
         .resource("test-db")
         .max_connections(1)
@@ -151,13 +151,13 @@ async fn branch_costs_three_round_trips_and_one_registration() {
     f.registrar.release();
     f.registrar.take_events();
     settled(&pool).await;
-    trips.take();
+    network.take_trips();
     run(11).await;
     // sqlx pings a connection when it is returned, which happens here once it has been idle for a
     // while.
     let release = 1;
     settled(&pool).await;
-    assert_eq!(trips.take(), 3 + release);
+    assert_eq!(network.take_trips(), 3 + release);
     assert_eq!(f.registrar.take_events().len(), 2, "registered and done");
 
     // Outside a global transaction, the round trips are the same as with plain sqlx.
@@ -175,17 +175,17 @@ async fn branch_costs_three_round_trips_and_one_registration() {
     };
     plain(1).await;
     settled(&pool).await;
-    trips.take();
+    network.take_trips();
     plain(1).await;
     settled(&pool).await;
-    assert_eq!(trips.take(), 3 + release);
+    assert_eq!(network.take_trips(), 3 + release);
     sqlx::query(update)
         .bind(1_i64)
         .execute(&pool)
         .await
         .expect("runs on the pool");
     settled(&pool).await;
-    assert_eq!(trips.take(), 1 + release);
+    assert_eq!(network.take_trips(), 1 + release);
     assert!(f.registrar.take_events().is_empty());
 
     // A statement executed on the pool is its own branch, with the same number of round trips.
@@ -199,7 +199,7 @@ async fn branch_costs_three_round_trips_and_one_registration() {
     })
     .await;
     settled(&pool).await;
-    assert_eq!(trips.take(), 3 + release);
+    assert_eq!(network.take_trips(), 3 + release);
     assert_eq!(f.registrar.take_events().len(), 2);
 }
 

@@ -1,23 +1,21 @@
-//! Counts the round trips of an undo, through a TCP proxy in front of the database.
+//! Counts the round trips of an undo, through a relay in front of the database.
 
-use std::sync::Arc;
-
-use super::{AtPool, BranchKey, Fixture, UndoPolicy, phase_two::roll_back, proxy, xid};
+use super::{AtPool, BranchKey, Fixture, UndoPolicy, network, phase_two::roll_back, xid};
 
 /// A pool whose phase-two round trips are counted.
 pub(super) struct Counted {
     pub(super) pool: AtPool,
-    trips: Arc<proxy::RoundTrips>,
+    network: network::Network,
 }
 
 impl Counted {
     pub(super) async fn new(f: &Fixture) -> Self {
-        let (url, trips) = proxy::start(&f.url).await;
+        let (url, network) = network::start(&f.url).await;
         let pool = AtPool::builder(&url)
             .resource("test-db")
             .build(f.registrar.clone())
             .expect("a pool");
-        Self { pool, trips }
+        Self { pool, network }
     }
 
     /// Starts to count. It uses the connection first, because the pool pings one that has been idle
@@ -34,7 +32,7 @@ impl Counted {
             tokio::task::yield_now().await;
         }
         let release = 1;
-        self.trips.take().saturating_sub(release)
+        self.network.take_trips().saturating_sub(release)
     }
 
     pub(super) async fn close(self) {

@@ -13,7 +13,7 @@ use crate::{
         AtPool,
         phase_two::finish::{BranchKey, Ended, PhaseTwoError, UndoPolicy},
         tests::{
-            key, proxy,
+            key, network,
             registrar::{Event, ScriptedResponse},
             run, stuck, xid,
         },
@@ -133,15 +133,15 @@ pub(in crate::store::tests) async fn xa_one_phase_commit_is_idempotent<DB: Serve
 
 pub(in crate::store::tests) async fn xa_one_phase_commit_needs_no_extra_round_trips<DB: Server>() {
     let g = &XaFixture::<DB>::keeping().await;
-    let (url, trips) = proxy::start(&g.f.url).await;
+    let (url, network) = network::start(&g.f.url).await;
     let pool = g.another_keeping(&url, 4);
     let (mut least, mut least_after) = (usize::MAX, usize::MAX);
     for number in 1..8 {
-        trips.take();
+        network.take_trips();
         branch(&pool, number, TAKE).await.expect("kept open");
-        least = least.min(trips.take());
+        least = least.min(network.take_trips());
         assert_eq!(g.one_phase(&pool, number).await, Ok(Ended::Finished));
-        least_after = least_after.min(trips.take());
+        least_after = least_after.min(network.take_trips());
     }
     assert_eq!(least, 3, "BEGIN, session id query, UPDATE");
     assert_eq!(least_after, 1, "the fence's row and COMMIT");
@@ -355,21 +355,21 @@ pub(in crate::store::tests) async fn xa_outcome_is_read_from_the_database_after_
     DB: Server,
 >() {
     let g = &XaFixture::<DB>::keeping().await;
-    let (url, trips) = proxy::start(&g.f.url).await;
+    let (url, network) = network::start(&g.f.url).await;
     for (number, end, ended) in [
         (1, End::CommitOnePhase, Ended::Finished),
         (2, End::Prepare, Ended::Prepared),
     ] {
         let pool = g.another_keeping(&url, 4);
         branch(&pool, number, TAKE).await.expect("kept open");
-        trips.drop_responses(true);
+        network.drop_responses(true);
         // The database executes the command, but its response is lost.
         let lost = g.end(&pool, number, end).await;
         assert!(
             matches!(lost, Err(PhaseTwoError::Unavailable { .. })),
             "{lost:?}"
         );
-        trips.drop_responses(false);
+        network.drop_responses(false);
         assert_eq!(g.end_with_retries(&pool, number, end).await, Ok(ended));
     }
     assert_eq!(g.left().await, 9);

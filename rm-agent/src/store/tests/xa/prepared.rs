@@ -13,7 +13,7 @@ use crate::{
             ledger,
         },
         tests::{
-            Fixture, On, inside, key, own, proxy,
+            Fixture, On, inside, key, network, own,
             registrar::{Event, ScriptedResponse},
             run, stuck, xid,
         },
@@ -147,24 +147,24 @@ pub(in crate::store::tests) async fn xa_takes_three_round_trips_in_phase_one_and
     DB: Server,
 >() {
     let g = XaFixture::<DB>::new().await;
-    let (url, trips) = proxy::start(&g.f.url).await;
+    let (url, network) = network::start(&g.f.url).await;
     let pool = g.f.another(&url, |builder| builder);
     let xa = pool.xa();
     let (mut least, mut least_after) = (usize::MAX, usize::MAX);
     for number in 1..8 {
-        trips.take();
+        network.take_trips();
         prepare(&xa, number, TAKE).await.expect("prepared");
-        least = least.min(trips.take());
+        least = least.min(network.take_trips());
         g.commit_by(&pool, number).await.expect("committed");
-        least_after = least_after.min(trips.take());
+        least_after = least_after.min(network.take_trips());
     }
     assert_eq!(least, 3, "its begin, UPDATE, its prepare");
     assert_eq!(least_after, 1);
     let mut reading = usize::MAX;
     for number in 10..14 {
-        trips.take();
+        network.take_trips();
         prepare(&xa, number, "SELECT 1").await.expect("read");
-        reading = reading.min(trips.take());
+        reading = reading.min(network.take_trips());
     }
     // PostgreSQL needs one more round trip, to ask whether a function has written.
     let asks = usize::from(DB::ON == On::Postgres);

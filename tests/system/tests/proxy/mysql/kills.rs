@@ -1,20 +1,24 @@
 //! Kills the proxy, or cuts its connection to the database, at each point around a local commit.
 
+use std::io;
+
 use accede_proto::v1::Status;
-use accede_test_servers::mariadb;
-use anyhow::{Context as _, Result, ensure};
+use accede_test_servers::{
+    mariadb,
+    relay::{Connection, Direction, Relay, Stream, contains},
+};
+use anyhow::{Context as _, Result};
 use tokio::{
-    io::{AsyncReadExt as _, AsyncWriteExt as _, copy},
-    net::{TcpListener, TcpStream},
+    io::{AsyncReadExt as _, AsyncWriteExt as _},
     sync::mpsc,
     time::timeout,
 };
 
 use super::{Fixture, TAKE, fill};
-use crate::fixture::{Processes, SOON, port_and_database};
+use crate::fixture::{Processes, SOON};
 
 /// What only the message that commits a lent branch contains.
-const COMMIT: &[u8] = b"@accede_wait = NULL; COMMIT";
+const COMMIT: &str = "@accede_wait = NULL; COMMIT";
 
 /// How far the message that writes the undo record and commits has come. The branch is registered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -27,49 +31,20 @@ enum Point {
     Late,
 }
 
-/// A connection that was stopped before its commit.
-struct Stopped {
-    proxy: TcpStream,
-    database: TcpStream,
-    message: Vec<u8>,
-}
-
-/// Relays connections to the database, and hands each one over when it is about to commit a branch.
-async fn intercept(listener: TcpListener, port: u16, stopped: mpsc::UnboundedSender<Stopped>) {
-    while let Ok((mut proxy, _)) = listener.accept().await {
-        let stopped = stopped.clone();
-        tokio::spawn(async move {
-            let mut database = TcpStream::connect(("127.0.0.1", port)).await?;
-            proxy.set_nodelay(true)?;
-            database.set_nodelay(true)?;
-            let (mut requests, mut to_proxy) = proxy.split();
-            let (mut responses, mut to_database) = database.split();
-            let until_commit = async {
-                loop {
-                    let mut message = Vec::with_capacity(1 << 16);
-                    ensure!(requests.read_buf(&mut message).await? > 0, "closed");
-                    if message.windows(COMMIT.len()).any(|part| part == COMMIT) {
-                        return Ok(message);
-                    }
-                    to_database.write_all(&message).await?;
-                }
-            };
-            let message = tokio::select! {
-                message = until_commit => message?,
-                _ = copy(&mut responses, &mut to_proxy) => return anyhow::Ok(()),
-            };
-            let connection = Stopped {
-                proxy,
-                database,
-                message,
-            };
-            stopped.send(connection).ok().context("the test has ended")
-        });
-    }
+/// Hands the connection over to the test when it is about to commit a branch.
+async fn intercept(
+    mut connection: Connection,
+    stopped: mpsc::UnboundedSender<Connection>,
+) -> io::Result<()> {
+    let is_commit =
+        |direction, bytes: &[u8]| direction == Direction::Request && contains(bytes, COMMIT);
+    connection.forward_until(is_commit).await?;
+    let _ = stopped.send(connection);
+    Ok(())
 }
 
 /// Sends the message, and waits until the database has run it and closed the session.
-async fn deliver(mut database: TcpStream, message: &[u8]) -> Result<()> {
+async fn deliver(mut database: Box<dyn Stream>, message: &[u8]) -> Result<()> {
     database.write_all(message).await?;
     database.write_all(b"\x01\0\0\0\x01").await?;
     timeout(SOON, database.read_to_end(&mut Vec::new())).await??;
@@ -79,15 +54,10 @@ async fn deliver(mut database: TcpStream, message: &[u8]) -> Result<()> {
 async fn crash_at_each_point(kills_proxy: bool, statements: &[&str]) -> Result<()> {
     let url = mariadb::database().await;
     fill(&url).await?;
-    let (port, listener) = (port_and_database(&url)?.0, TcpListener::bind("127.0.0.1:0"));
-    let listener = listener.await?;
-    let relayed = url.replace(
-        &format!(":{port}/"),
-        &format!(":{}/", listener.local_addr()?.port()),
-    );
-    let relayed = format!("{relayed}?ssl-mode=disabled");
     let (sender, mut stopped) = mpsc::unbounded_channel();
-    tokio::spawn(intercept(listener, port, sender));
+    let hook = move |connection| intercept(connection, sender.clone());
+    let (relayed, _relay) = Relay::to_database(&url, hook).await?;
+    let relayed = format!("{relayed}?ssl-mode=disabled");
     let processes = Processes::start().await?;
     let proxy = processes.proxy_to(&relayed, &[]).await?;
     let mut f = Fixture {
@@ -104,10 +74,11 @@ async fn crash_at_each_point(kills_proxy: bool, statements: &[&str]) -> Result<(
             client.ok(earlier).await?;
             client.start(last).await?;
             let connection = timeout(SOON, stopped.recv()).await?.context("no relay")?;
-            let Stopped {
-                proxy,
-                database,
-                message,
+            let Connection {
+                client: proxy,
+                server: database,
+                request: message,
+                ..
             } = connection;
             let mut database = Some(database).filter(|_| point != Point::Lost);
             if let Some(database) = database.take_if(|_| point == Point::Unanswered) {

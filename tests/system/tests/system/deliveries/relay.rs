@@ -1,55 +1,29 @@
 //! Tests that a relay neither hangs nor dies unnoticed.
 
-use std::sync::{
-    Arc,
-    atomic::{AtomicU32, Ordering::SeqCst},
+use std::{
+    io,
+    sync::{
+        Arc,
+        atomic::{AtomicU32, Ordering::SeqCst},
+    },
 };
 
+use accede_test_servers::relay::{Connection, Direction, Relay, contains};
 use axum::http::StatusCode;
-use tokio::{
-    io::{AsyncReadExt as _, AsyncWriteExt as _, copy},
-    net::TcpStream,
-};
 
 use super::{receiver::Receiver, *};
 
-/// Returns the URL of a proxy that swallows the next `silenced` reads of the outbox, and never
-/// responds on those connections again.
-async fn silencing(url: &str, silenced: Arc<AtomicU32>) -> Result<String> {
-    let (_, rest) = url.split_once('@').context("a user")?;
-    let server = rest.split('/').next().context("a host")?.to_owned();
-    let listener = TcpListener::bind("127.0.0.1:0").await?;
-    let url = url.replace(&server, &listener.local_addr()?.to_string());
-    let forward = move |client: TcpStream| {
-        let (server, silenced) = (server.clone(), Arc::clone(&silenced));
-        async move {
-            let (mut from_client, mut to_client) = client.into_split();
-            let (mut from_server, mut to_server) = TcpStream::connect(server).await?.into_split();
-            tokio::spawn(async move { copy(&mut from_server, &mut to_client).await });
-            let mut buffer = vec![0; 1 << 16];
-            loop {
-                let count = from_client.read(&mut buffer).await?;
-                let is_read = String::from_utf8_lossy(&buffer[..count])
-                    .contains("SELECT id FROM accede_outbox");
-                if is_read
-                    && silenced
-                        .fetch_update(SeqCst, SeqCst, |left| left.checked_sub(1))
-                        .is_ok()
-                {
-                    return std::future::pending().await;
-                } else if count == 0 {
-                    return anyhow::Ok(());
-                }
-                to_server.write_all(&buffer[..count]).await?;
-            }
-        }
+/// Swallows the next `silenced` reads of the outbox, and never responds on those connections again.
+async fn silence_reads(mut connection: Connection, silenced: Arc<AtomicU32>) -> io::Result<()> {
+    let is_silenced = |direction, bytes: &[u8]| {
+        direction == Direction::Request
+            && contains(bytes, "SELECT id FROM accede_outbox")
+            && silenced
+                .fetch_update(SeqCst, SeqCst, |left| left.checked_sub(1))
+                .is_ok()
     };
-    tokio::spawn(async move {
-        while let Ok((client, _)) = listener.accept().await {
-            tokio::spawn(forward(client));
-        }
-    });
-    Ok(url)
+    connection.forward_until(is_silenced).await?;
+    std::future::pending().await
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -62,7 +36,9 @@ async fn unresponsive_connection_times_out_and_fails_the_readiness_probe() -> Re
     ))
     .await?;
     let (silenced, port) = (Arc::new(AtomicU32::new(0)), free_port());
-    let url = silencing(&f.url, Arc::clone(&silenced)).await?;
+    let shared = Arc::clone(&silenced);
+    let hook = move |connection| silence_reads(connection, Arc::clone(&shared));
+    let (url, _network) = Relay::to_database(&f.url, hook).await?;
     let _relay = f
         .command(&format!(
             "relay {url}?sslmode=disable --http-listen 127.0.0.1:{port}"
