@@ -51,6 +51,10 @@ pub(crate) const PINNED_FOR: Duration = Duration::from_millis(50);
 /// How many branches in quick succession make a table busy. Fewer would not pay for the lock.
 pub(crate) const PIN_AFTER: u32 = 16;
 
+/// How many of the latest undone branches are searched for the row with which a write has just collided.
+/// Far fewer end in that time, and the search stays cheap however many records are kept.
+pub(crate) const RECENT_UNDOS: u32 = 1_000;
+
 /// How long the proxy on MySQL reuses a count of the undos for transactions without an XID. An old
 /// count is safe, but can cost a retry if such a transaction joins a global one.
 pub(crate) const UNDO_COUNT_KEPT: Duration = Duration::from_millis(100);

@@ -1,25 +1,41 @@
 //! Finds the rows that a statement looked for but did not find, or could not insert, and waits
 //! until no undo can change that result: see [`missed`].
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Instant};
 
+use accede_proto::Xid;
 use sqlx::Executor as _;
 use tokio::time::timeout;
 
-use super::{AtConnection, Statement, codes, images::image, values::for_table};
+use super::{AtConnection, Statement, codes, images::image, undone, values::for_table};
 use crate::{
     at::{
-        lock_key::{LockKeys, named_keys},
+        lock_key::{LockKeys, hash, named_keys},
         named::{RowSelection, postgres::named_images},
         statement::Wait,
         table::Table,
     },
+    clock,
     error::{Error, sql_state},
     limits,
     store::transaction::missed::{self, ConstraintFailure, NamedRows},
 };
 
 pub(super) type Misses = missed::Misses<Arc<str>>;
+
+/// One run of a statement.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Attempt {
+    began: Instant,
+    pub(super) is_first: bool,
+}
+
+impl Attempt {
+    pub(super) fn begin(is_first: bool) -> Self {
+        let began = clock::now();
+        Self { began, is_first }
+    }
+}
 
 pub(super) fn constraint_failure(error: &sqlx::Error) -> Option<ConstraintFailure> {
     match sql_state(error).as_deref() {
@@ -29,6 +45,14 @@ pub(super) fn constraint_failure(error: &sqlx::Error) -> Option<ConstraintFailur
         Some(codes::FOREIGN_KEY_VIOLATION) => Some(ConstraintFailure::ForeignKey),
         _ => None,
     }
+}
+
+/// Whether the database has rejected a lookup. A cancel request, a shutdown or a lack of resources says
+/// nothing about its rows.
+fn is_caused_by_query(error: &sqlx::Error) -> bool {
+    const INTERRUPTIONS: [&str; 4] = ["08", "53", "57", "58"];
+    sql_state(error)
+        .is_some_and(|state| !INTERRUPTIONS.iter().any(|class| state.starts_with(class)))
 }
 
 /// The query for the rows that a statement identifies by key or unique value. The query takes all
@@ -45,12 +69,14 @@ impl AtConnection {
     /// the rows may have changed meanwhile.
     ///
     /// # Errors
-    /// The coordinator's refusal of the wait for a row lock.
+    /// The coordinator's refusal of the wait for a row lock, or an undo after which the statement
+    /// cannot run again.
     pub(super) async fn settle_missed(
         &mut self,
         (statement, misses, table): (&Statement, &Misses, &Table),
         found: &NamedRows,
         wait: Wait,
+        attempt: Attempt,
     ) -> Result<bool, Error> {
         let make = |which| named_rows_query(statement, which, table);
         let Some(query) = misses.query(found.rows, wait, make) else {
@@ -59,17 +85,36 @@ impl AtConnection {
         let named = self.named(statement, query, table).await?;
         let mut keys = found.missed(named);
         keys.shared.clear();
-        let is_known = self.settle(&keys, wait).await?;
-        // A statement that has already affected rows must not run twice.
-        if !is_known || found.rows > 0 {
+        if !self.settle(&keys, wait).await? {
             return Ok(false);
         }
+        // A statement that has already affected rows must not run twice.
+        let may_repeat = attempt.is_first && found.rows == 0;
         match misses.which() {
-            RowSelection::Searched => Ok(true),
-            RowSelection::Written => Ok(!self.all_rows_still_conflict(statement, table).await?),
+            RowSelection::Searched => Ok(may_repeat),
+            RowSelection::Written => match self.undone_during(attempt, &keys).await? {
+                Some(_) if may_repeat => Ok(true),
+                Some(undone) => Err(self.own_branch().basis.stale_read(undone)),
+                None => Ok(may_repeat && !self.all_rows_still_conflict(statement, table).await?),
+            },
             // The database has locked the conflicting rows, so they are unchanged.
             RowSelection::WrittenAndConflicting | RowSelection::NonConflicting => Ok(false),
         }
+    }
+
+    /// A transaction that has undone one of these keys since the statement began. PostgreSQL does not
+    /// lock the row with which a write collides, so a row lock may be free because that row is gone.
+    async fn undone_during(
+        &mut self,
+        attempt: Attempt,
+        keys: &LockKeys,
+    ) -> Result<Option<Xid>, Error> {
+        if keys.is_empty() || !self.own_branch().own.tracks_undos {
+            return Ok(None);
+        }
+        let keys = keys.exclusive.iter().chain(&keys.shared);
+        let keys = Vec::from_iter(keys.map(|key| hash(key)));
+        Box::pin(undone::undone_after(&self.pool, &keys, attempt.began)).await
     }
 
     /// Whether every row of an INSERT still conflicts with an existing row. If so, running it again
@@ -95,12 +140,13 @@ impl AtConnection {
     /// because of other rows.
     ///
     /// # Errors
-    /// The coordinator's refusal of the wait for a row lock.
+    /// The coordinator's refusal of the wait for a row lock, or an undo that may have removed the cause.
     pub(super) async fn settle_constraint_failure(
-        &self,
+        &mut self,
         statement: &Statement,
         table: &Table,
         constraint_failure: ConstraintFailure,
+        attempt: Attempt,
     ) -> Result<(), Error> {
         let mut keys = LockKeys::default();
         for &reason in constraint_failure.reasons() {
@@ -109,7 +155,11 @@ impl AtConnection {
                 keys.merge(constraint_failure.locks(reason, named));
             }
         }
-        self.settle(&keys, Wait::Block).await.map(drop)
+        self.settle(&keys, Wait::Block).await?;
+        match self.undone_during(attempt, &keys).await? {
+            Some(undone) => Err(self.own_branch().basis.stale_read(undone)),
+            None => Ok(()),
+        }
     }
 
     /// The lock keys of each row that a statement identifies by key or unique value.
@@ -135,7 +185,7 @@ impl AtConnection {
         let found = timeout(limits::LOCK_WAIT, self.pool.phase_two().fetch_all(named));
         let found = match found.await.map_err(|_| is_locked())? {
             Ok(found) => found,
-            Err(error) if sql_state(&error).is_some() => {
+            Err(error) if is_caused_by_query(&error) => {
                 tracing::debug!(%error, query = &*query, "cannot determine the rows that a statement names");
                 return Ok(Vec::new());
             }

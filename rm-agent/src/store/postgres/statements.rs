@@ -8,11 +8,11 @@ use super::{
     cascade::delete,
     images::images,
     locking::LockingStatement,
-    missed::constraint_failure,
+    missed::{Attempt, constraint_failure},
     plan::{INSTALL_CAPTURE, Plan, WritePlan},
 };
 use crate::{
-    at::statement::Wait,
+    at::{named::RowSelection, statement::Wait},
     error::Error,
     store::transaction::{
         missed::NamedRows,
@@ -161,9 +161,10 @@ impl AtConnection {
             read.run(this, watch, found).await
         };
         let mut found = misses.begin();
+        let attempt = Attempt::begin(true);
         let steps = read(self, &mut found).await?;
         let missed = (&statement, misses, &*tables[0]);
-        let settled = self.settle_missed(missed, &found, *wait).await;
+        let settled = self.settle_missed(missed, &found, *wait, attempt).await;
         if self.or_wait_for_tables(settled).await? {
             read(self, &mut found).await
         } else {
@@ -177,27 +178,42 @@ impl AtConnection {
         statement: Statement,
         plan: &WritePlan,
     ) -> Result<Vec<Step>, sqlx::Error> {
-        match self.write(watch, statement.clone(), plan).await {
-            Ok((steps, found)) => {
-                let missed = (&statement, &plan.misses, &*plan.table);
-                let settled = self.settle_missed(missed, &found, Wait::Block).await;
-                if !self.or_wait_for_tables(settled).await? {
-                    return Ok(steps);
-                }
-                let (steps, _) = self.write(watch, statement, plan).await?;
-                Ok(steps)
+        let mut attempt = Attempt::begin(true);
+        loop {
+            let (steps, found) = match self.write(watch, statement.clone(), plan).await {
+                Ok(written) => written,
+                Err(error) => return Err(self.confirm(error, &statement, plan, attempt).await),
+            };
+            // A search runs twice after every miss, and its rows have been settled in between.
+            if !attempt.is_first && plan.misses.which() == RowSelection::Searched {
+                return Ok(steps);
             }
-            Err(error) => {
-                if let Some(constraint_failure) = constraint_failure(&error) {
-                    let settled =
-                        self.settle_constraint_failure(&statement, &plan.table, constraint_failure);
-                    match settled.await {
-                        Err(error) if self.tolerates(&error) => {}
-                        settled => settled?,
-                    }
-                }
-                Err(error)
+            let missed = (&statement, &plan.misses, &*plan.table);
+            let settled = self
+                .settle_missed(missed, &found, Wait::Block, attempt)
+                .await;
+            if !self.or_wait_for_tables(settled).await? {
+                return Ok(steps);
             }
+            attempt = Attempt::begin(false);
+        }
+    }
+
+    /// Returns a write's error once no undo can remove its cause, and otherwise the conflict.
+    async fn confirm(
+        &mut self,
+        error: sqlx::Error,
+        statement: &Statement,
+        plan: &WritePlan,
+        attempt: Attempt,
+    ) -> sqlx::Error {
+        let Some(failure) = constraint_failure(&error) else {
+            return error;
+        };
+        let settled = self.settle_constraint_failure(statement, &plan.table, failure, attempt);
+        match settled.await {
+            Err(conflict) if !self.tolerates(&conflict) => conflict.into(),
+            _ => error,
         }
     }
 

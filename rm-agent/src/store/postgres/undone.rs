@@ -3,9 +3,11 @@
 //! An undo record carries hashes of its row locks, and a trigger notes in it which transaction has
 //! undone it. The branch holds its rows' locks when it checks, so no undo can slip past.
 
+use std::time::{Duration, Instant};
+
 use accede_proto::Xid;
 use futures_util::TryStreamExt as _;
-use sqlx::{AssertSqlSafe, Either, Row as _, SqlStr, postgres::PgRow};
+use sqlx::{AssertSqlSafe, Either, FromRow, Row as _, SqlStr, postgres::PgRow};
 
 use super::{AtConnection, AtPool, Branch, Statement, plan::Plan, settings::literal, undecided};
 use crate::{
@@ -13,7 +15,9 @@ use crate::{
         access::Names,
         lock_key::{self, hash},
     },
+    clock,
     error::{Error, sql_state},
+    limits,
     registrar::RowLocks,
     store::reads::{
         Basis, Check, Snapshot,
@@ -72,6 +76,34 @@ pub(super) async fn check_basis(pool: &AtPool, basis: &Basis) -> Result<(), Erro
     let check = sqlx::raw_sql(AssertSqlSafe(statement(&(since, basis.keys.clone()))));
     let checked = check.execute(pool.phase_two()).await;
     checked.map(drop).map_err(Error::database(CHECKING))
+}
+
+/// A transaction that has undone one of the keys after `began`, for a statement without a snapshot. An
+/// undo notes the time in its record after it has restored the rows.
+pub(super) async fn undone_after(
+    pool: &AtPool,
+    keys: &[i64],
+    began: Instant,
+) -> Result<Option<Xid>, Error> {
+    let query = format!(
+        "SELECT xid, (1e6 * date_part('epoch', clock_timestamp() - log_created))::bigint
+         FROM (SELECT xid, row_keys, log_created FROM undo_log WHERE undone_by IS NOT NULL
+                 AND undone_by < pg_catalog.pg_snapshot_xmax(pg_catalog.pg_current_snapshot())::text::bigint
+               ORDER BY undone_by DESC LIMIT {}) latest
+         WHERE row_keys IS NOT NULL AND ({}) ORDER BY log_created DESC LIMIT 1",
+        limits::RECENT_UNDOS,
+        undecided::has_any(keys)
+    );
+    let rows = sqlx::raw_sql(AssertSqlSafe(query)).fetch_all(pool.phase_two());
+    let rows = rows.await.map_err(Error::database(CHECKING))?;
+    let Some(row) = rows.first() else {
+        return Ok(None);
+    };
+    let (xid, age): (i64, i64) = FromRow::from_row(row).map_err(Error::database(CHECKING))?;
+    // Both durations end at about the same time, so the two clocks need not agree.
+    let elapsed = clock::now().saturating_duration_since(began);
+    let is_later = u64::try_from(age).is_ok_and(|age| Duration::from_micros(age) <= elapsed);
+    Ok(Xid::from_u64(xid.cast_unsigned()).filter(|_| is_later))
 }
 
 /// All records of the transactions that have undone one of the keys since the snapshot. The upper bound

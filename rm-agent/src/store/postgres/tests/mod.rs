@@ -6,6 +6,7 @@ mod bouncer;
 mod capture;
 mod cascades;
 mod connection_cache;
+mod duplicates;
 mod escrow;
 mod executor;
 mod fence;
