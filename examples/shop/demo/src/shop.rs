@@ -2,7 +2,7 @@
 
 use std::{
     fs,
-    net::TcpListener,
+    net::{TcpListener, UdpSocket},
     os::unix::fs::PermissionsExt as _,
     path::{Path, PathBuf},
     time::Duration,
@@ -478,7 +478,10 @@ pub(crate) fn free_ports<const N: usize>() -> Result<[u16; N]> {
 pub(crate) fn free_port() -> Result<u16> {
     for _ in 0..1_000 {
         let port = rand::random_range(10_000..32_000);
-        if TcpListener::bind(("127.0.0.1", port)).is_ok() {
+        let address = ("127.0.0.1", port);
+        // The UDP socket stays open, so that another demo does not take the port during a restart.
+        if let (Ok(_), Ok(reservation)) = (TcpListener::bind(address), UdpSocket::bind(address)) {
+            std::mem::forget(reservation);
             return Ok(port);
         }
     }
