@@ -22,6 +22,9 @@ use self::{
 use crate::fixture::{Processes, Proxy};
 
 const CLIENTS: usize = 100;
+/// Orders run one after the other, and the last must start within the pool's default timeout. An order
+/// with several rows takes a few times as long, so there are fewer of them.
+const CLIENTS_WITH_SEVERAL_ROWS: usize = 40;
 /// Orders that conflict run several times, so fewer of them take as long.
 const CONFLICTING_CLIENTS: usize = 20;
 
@@ -157,6 +160,8 @@ impl Shop {
         let has_retries = application.reading == Reading::WithoutLock;
         let clients = if has_retries {
             CONFLICTING_CLIENTS
+        } else if application.rows.len() > 1 {
+            clients.min(CLIENTS_WITH_SEVERAL_ROWS)
         } else {
             clients
         };
