@@ -10,6 +10,7 @@ use std::{
     time::Duration,
 };
 
+use accede_proto::v1::{GetTransactionRequest, operator_client::OperatorClient};
 use accede_rm_agent::{
     AgentLimits, FencedTransaction, RmAgent, schema,
     three_phase::{HandlerError, Participant},
@@ -290,6 +291,16 @@ async fn agent_crash_after_its_yes_vote_does_not_block_the_commit() -> anyhow::R
     };
     order.scope(calls).await?;
     w.until("both promised", [9, 1, 9, 1], [0, 0]).await?;
+    // The agent reports its votes in the background, after the calls have returned.
+    let operator = OperatorClient::connect(w.url.clone()).await?;
+    let xid = order.xid().as_u64();
+    eventually("the coordinator has both votes", SOON, async || {
+        let request = GetTransactionRequest { xid };
+        let detail = operator.clone().get_transaction(request).await.ok()?;
+        let mut branches = detail.into_inner().branches.into_iter();
+        branches.all(|branch| branch.status == "done").then_some(())
+    })
+    .await?;
     // Drop the agent without a shutdown, as a crash of its process would.
     let url = w.url.clone();
     drop(w.service);
