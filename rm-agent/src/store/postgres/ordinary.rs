@@ -53,7 +53,7 @@ impl AtPool {
     }
 
     /// Runs queries on the undo records, on one of the agent's own connections.
-    async fn read_undo_log(&self, sql: String) -> Result<Vec<PgRow>, Error> {
+    pub(super) async fn read_undo_log(&self, sql: String) -> Result<Vec<PgRow>, Error> {
         let mut attempts = self.phase_two().size();
         loop {
             let read = sqlx::raw_sql(AssertSqlSafe(sql.clone())).fetch_all(self.phase_two());

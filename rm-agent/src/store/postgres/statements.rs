@@ -199,7 +199,7 @@ impl AtConnection {
         }
     }
 
-    /// Returns a write's error once no undo can remove its cause, and otherwise the conflict.
+    /// Returns a write's error once the rows that caused it are decided, and otherwise the conflict.
     async fn confirm(
         &mut self,
         error: sqlx::Error,

@@ -94,8 +94,7 @@ pub(super) async fn undone_after(
         limits::RECENT_UNDOS,
         undecided::has_any(keys)
     );
-    let rows = sqlx::raw_sql(AssertSqlSafe(query)).fetch_all(pool.phase_two());
-    let rows = rows.await.map_err(Error::database(CHECKING))?;
+    let rows = pool.read_undo_log(query).await?;
     let Some(row) = rows.first() else {
         return Ok(None);
     };

@@ -7,6 +7,7 @@ use super::{Fixture, xid};
 use crate::{
     Error,
     error::sql_state,
+    local,
     store::tests::{own, run},
 };
 
@@ -74,6 +75,17 @@ async fn key_that_was_once_undone_is_a_duplicate_like_any_other() {
         let error = failed.expect_err("a duplicate");
         assert_eq!(sql_state(&error).as_deref(), Some("23505"), "{error}");
     }
+}
+
+#[tokio::test]
+async fn ordinary_duplicate_keeps_its_result_after_a_migration_tool_has_dropped_the_undo_log() {
+    let f = Fixture::new(REQUESTS).await;
+    local(run(&f.pool, INSERT)).await.expect("the first row");
+    f.execute("DROP TABLE undo_log CASCADE").await;
+    let skips = format!("{INSERT} ON CONFLICT DO NOTHING");
+    assert_eq!(local(run(&f.pool, &skips)).await.expect("it runs"), 0);
+    let error = local(run(&f.pool, INSERT)).await.expect_err("a duplicate");
+    assert_eq!(sql_state(&error).as_deref(), Some("23505"), "{error}");
 }
 
 #[tokio::test]
