@@ -119,7 +119,11 @@ async fn repeat_after_disconnect(f: &Fixture, proxy: &Proxy, is_held: bool) -> R
     }
     match f.checks {
         "" => ensure!(answer.contains("UPDATE 1"), "{answer}"),
-        _ => ensure!(client.error.contains("ACCEDE_CHECKS=warn"), "{answer}"),
+        _ => {
+            for advice in ["ACCEDE_CHECKS=warn", "timed out", "accede tx why"] {
+                ensure!(client.error.contains(advice), "{}", client.error);
+            }
+        }
     }
     RollsBackWithChecks.check(f, xid).await
 }
