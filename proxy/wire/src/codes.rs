@@ -155,7 +155,7 @@ pub const PROGRAM_LIMIT_EXCEEDED: &str = "54000";
 ///
 /// Remedy: unlock inside the global transaction.
 ///
-/// In held mode, the value of `lastval()` is unknown.
+/// In held mode, the value of `lastval()` or `currval()` is unknown.
 ///
 /// Remedy: read the generated key with `RETURNING`.
 pub const NOT_IN_PREREQUISITE_STATE: &str = "55000";
