@@ -57,8 +57,8 @@ released_examples_work() {
     ACCEDE_SAFETY=0 polyglot_source=$tree/examples/shop/polyglot demo_passes --polyglot --mode at
 }
 
-# describe_api TREE DIRECTORY: saves rustdoc's description of each crate, and a list of their features. Left to itself,
-# cargo-semver-checks would compile the dependencies again for every crate.
+# describe_api TREE DIRECTORY: saves rustdoc's description of each crate, and lists of the features and of the libraries
+# for users. Left to itself, cargo-semver-checks would compile the dependencies again for every crate.
 describe_api() {
     local flags='-Z unstable-options --output-format json --document-private-items --document-hidden-items --cap-lints allow'
     unpack "$1" "$released/source"
@@ -70,6 +70,7 @@ describe_api() {
         --features accede-tm-client/reqwest,accede-rm-agent/reqwest,accede-testkit/coordinator \
         --features accede-proxy-hooks/diesel,accede-proxy-hooks/deadpool-postgres,accede-proxy-hooks/tokio-postgres
     (cd "$released/source" && crates '.name + "/" + (.features | keys[])') | sort >"$released/build/doc/features"
+    (cd "$released/source" && crates "$for_users"' | .targets[] | select(.kind == ["lib"]).name') >"$released/build/doc/libraries"
     mv "$released/build/doc" "$2"
 }
 
@@ -78,9 +79,10 @@ api_is_compatible() {
     need cargo-semver-checks
     # The description's format changes with the compiler.
     old=$released/api-$last_release-$(rustc --version | cut -d ' ' -f 2)
-    [ -d "$old" ] || describe_api "$last_release" "$old"
+    [ -e "$old/libraries" ] || describe_api "$last_release" "$old"
     describe_api "$(working_tree)" "$new"
-    libraries=$(crates "$for_users"' | .targets[] | select(.kind == ["lib"]).name')
+    # A new library has no promise to keep, and one that is gone fails the check.
+    libraries=$(cat "$old/libraries")
     for library in ${libraries:?}; do
         say "$library:"
         "$target/cargo-semver-checks/bin/cargo-semver-checks" semver-checks --release-type minor \
