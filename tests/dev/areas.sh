@@ -374,7 +374,8 @@ area_release() {
         builds=tests/system:cluster slow alone task "upgrade from $commit" upgrade_from "$commit"
     done
     with=$languages builds=tests/system:guide slow alone task "starter projects of $last_release" released_starters_work
-    with=$languages builds=$shop_programs slow alone task "examples of $last_release" released_examples_work
+    with=$languages builds="$shop_programs checkout-example" \
+        slow alone task "examples of $last_release" released_examples_work
     with='musl perl' slow alone task "$native" ./dev package
     version='with the packages' with=$languages ACCEDE_TEST_PACKAGES=$PWD/target/package \
         after=$native slow alone suite tests/system:guide tutorial_works_ --include-ignored

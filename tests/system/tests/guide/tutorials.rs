@@ -52,10 +52,10 @@ fn clone_and_pack(start: &Path, kind: &str) -> Result<()> {
         return Ok(symlink(built, clone.join(PACKAGES))?);
     }
     // Without its symbols, a debug build is compressed and installed much sooner.
-    let stripped = clone.join("accede");
+    let stripped = clone.join("accede-stripped");
     run(Command::new("strip").arg("-o").arg(&stripped).arg(binary()))?;
     run(Command::new("python3")
-        .args(["coordinator/packaging/pack.py", "accede", PACKAGES])
+        .args(["coordinator/packaging/pack.py", "accede-stripped", PACKAGES])
         .args(["--only", kind])
         .current_dir(&clone))
 }
