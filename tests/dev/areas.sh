@@ -214,13 +214,7 @@ area_compat() {
 area_packages() {
     local language mode project
     for language in go java node python; do client_run "$language/test" --with-table; done
-    # Go costs the least, because the first step has compiled its dependencies.
-    client_run testing/released "$last_release" go
-    for language in java node python; do slow client_run testing/released "$last_release" "$language"; done
-    for language in go java node python; do slow client_run testing/released c7f6c48f "$language"; done
     rust_scenarios alone
-    version='with violations, without the level' rust_scenarios alone --checks warn --only ^violations:
-    version='without the level' slow rust_scenarios alone --checks warn --only '^(?!violations:)'
     version='with go' rust_scenarios go
     for language in java node python; do version="with $language" slow rust_scenarios "$language"; done
     # The scenarios in the other mode, and rushes that must end within their transactions' timeout.

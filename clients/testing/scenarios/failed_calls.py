@@ -88,7 +88,7 @@ def a_5xx_after_a_write_becomes_424_unless_the_coordinator_knows(world: World) -
 
 def _is_checked(world: World, step: Step) -> None:
     same(world.run(transaction(A, ["count", "a"], catch(step)))[0], "1")
-    same(world.ending(), "ROLLED_BACK" if world.has_all_checks else "COMMITTED")
+    same(world.ending(), "ROLLED_BACK")
 
 
 @scenario
@@ -127,9 +127,6 @@ def a_conflict_may_be_retried_by_hand(world: World) -> None:
 def a_caught_failure_of_a_local_commit_prevents_the_global_one(world: World) -> None:
     xid = world.begin()
     world.post("/take?id=bad", xid)
-    # Without all checks, a later local transaction could still repeat the write.
-    if not world.has_all_checks:
-        world.ask_to_commit(xid)
     same(world.ending(xid), "ROLLED_BACK")
 
 
@@ -141,10 +138,10 @@ def a_caught_duplicate_key_is_harmless(world: World) -> None:
 
 
 @scenario
-def at_the_level_retry_does_not_repeat_a_committed_write(world: World) -> None:
+def retry_does_not_repeat_a_committed_write(world: World) -> None:
     attempt = ["add", "ann", 5], conflict_once(world)
     world.run(transaction(catch(retry(*attempt))))
-    same(world.ending(), "ROLLED_BACK" if world.has_level else "COMMITTED")
+    same(world.ending(), "ROLLED_BACK")
 
 
 @scenario

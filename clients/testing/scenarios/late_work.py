@@ -164,17 +164,7 @@ def a_task_that_is_awaited_after_its_block_is_undone(world: World) -> None:
     for step in (A, transaction(A)):
         xid = world.begin()
         result = world.run(["after_block", xid, [step]])
-        # All checks refuse the work, unless the language's block has no end.
-        assert not result or (world.has_all_checks and result[0] in (*_REFUSED, REQUESTED)), result
+        # The work is refused, unless the language's block has no end.
+        assert not result or result[0] in (*_REFUSED, REQUESTED), result
         world.roll_back(xid)
         same(world.entries(), set())
-
-
-@scenario
-def a_task_that_is_awaited_after_its_block_commits(world: World) -> None:
-    if world.has_all_checks:
-        return
-    xid = world.begin()
-    same(world.run(["after_block", xid, [A, transaction(B), _COUNT_A]]), ["1"])
-    world.commit(xid)
-    same(world.entries(), {"a", "b"})

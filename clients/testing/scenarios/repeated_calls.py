@@ -35,9 +35,8 @@ def _put_behind_nginx(world: World, *steps: Step) -> str:
 
 
 @scenario
-def a_put_that_nginx_repeats_writes_twice_only_without_the_level(world: World) -> None:
-    expected = ("ROLLED_BACK", 100) if world.has_level else ("COMMITTED", 110)
-    same((_put_behind_nginx(world, _ADD), _balance(world)), expected)
+def a_put_that_nginx_repeats_after_a_write_rolls_back(world: World) -> None:
+    same((_put_behind_nginx(world, _ADD), _balance(world)), ("ROLLED_BACK", 100))
 
 
 @scenario
@@ -126,19 +125,19 @@ def an_attempt_does_not_run_without_permission(world: World) -> None:
 
 
 @scenario
-def the_level_refuses_a_success_that_does_not_confirm_the_call(world: World) -> None:
+def a_success_that_does_not_confirm_the_call_rolls_back(world: World) -> None:
     def older_package(headers: Mapping[str, str], body: bytes) -> web.Response:
         return web.Response(200, b"", headers={"x-accede-joined": headers["x-accede-xid"]})
 
     world.run(transaction(A, catch(call(world.peer.route(older_package)))))
-    same(world.ending(), "ROLLED_BACK" if world.has_level else "COMMITTED")
+    same(world.ending(), "ROLLED_BACK")
 
 
 @scenario
-def the_status_shows_the_level_of_each_process(world: World) -> None:
+def the_status_shows_that_no_process_has_opted_out(world: World) -> None:
     same(world.run(transaction(call(world.own_url, A))), [])
     processes = json.loads(world.servers.accede("status", "--json"))["processes"]
     # The runner has no package, and so no version.
     known = [it for it in processes if it["version"]]
-    same({it["safety"] for it in known}, {int(world.has_level)})
+    same({it["safety"] for it in known}, {1})
     assert {"service"} < {it["kind"] for it in known}, processes

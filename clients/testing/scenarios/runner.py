@@ -18,12 +18,11 @@ from servers import Servers
 from vocabulary import SCENARIOS
 from world import World
 
-# The listed differences of a release must not end its run.
-_MAX_FAILURES = 5 + int(os.environ.get("ACCEDE_TEST_DIFFERENCES", "0"))
+_MAX_FAILURES = 5
 
 
 def import_scenarios(mode: str) -> None:
-    """Imports all modules in this folder, where `released` may have put those of a release."""
+    """Imports all modules in this folder."""
     modules = {file.stem for file in Path(__file__).parent.glob("*.py")}
     reads = ["reads"] if mode == "held" else []
     # The table is last, because it ends by killing a coordinator.
@@ -65,7 +64,7 @@ def start(servers: Servers, command: Sequence[str], replicas: int) -> None:
 
 def play_with_package(arguments: argparse.Namespace, home: Path, exits: ExitStack) -> int:
     import_scenarios(arguments.mode)
-    servers = Servers(home, exits, arguments.mode, arguments.checks, arguments.mysql)
+    servers = Servers(home, exits, arguments.mode, arguments.mysql)
     start(servers, arguments.command, replicas=2 if arguments.rush else 1)
     scenarios = rush.LARGE if arguments.rush else SCENARIOS
     return play(World(servers, arguments.async_hooks), scenarios, arguments.only)
@@ -73,11 +72,11 @@ def play_with_package(arguments: argparse.Namespace, home: Path, exits: ExitStac
 
 def play_with_rust(arguments: argparse.Namespace, home: Path, exits: ExitStack) -> int:
     import_scenarios("at")
-    # Not at the top, because `released` removes some of these modules.
+    # Not at the top, because its imports would change the order of the scenarios.
     from rust import plan
     from rust.stage import RustServers, RustWorld
 
-    servers = RustServers(home, exits, arguments.checks, arguments.rust)
+    servers = RustServers(home, exits, arguments.rust)
     start(servers, arguments.command, replicas=1)
     world = RustWorld(servers)
     scenarios = plan.with_package(world, arguments.grpc) if arguments.command else plan.alone(world)
@@ -88,12 +87,6 @@ def main() -> None:
     parser = argparse.ArgumentParser(prog="play")
     parser.add_argument("--only", default="", help="play the scenarios whose names match this")
     parser.add_argument("--mode", choices=["at", "held"], default="at", help="the proxy's mode")
-    parser.add_argument(
-        "--checks",
-        choices=["level", "all", "warn"],
-        default=os.environ.get("ACCEDE_TEST_CHECKS", "level"),
-        help="ACCEDE_SAFETY=1, or else the value of ACCEDE_CHECKS",
-    )
     parser.add_argument("--mysql", action="store_true", help="use MySQL or MariaDB, in AT mode")
     parser.add_argument("--rush", action="store_true", help="send 100 orders to two replicas")
     parser.add_argument("--async-hooks", action="store_true", help="hooks start as tasks")
@@ -111,8 +104,6 @@ def main() -> None:
         parser.error("--rush is only for the packages")
     if arguments.mysql and (arguments.rust or arguments.rush or arguments.mode == "held"):
         parser.error("--mysql cannot be combined with --rust, --rush or --mode held")
-    if arguments.mysql and arguments.checks != "level":
-        parser.error("--mysql needs the level")
     with ExitStack() as exits:
         home = Path(exits.enter_context(tempfile.TemporaryDirectory(prefix="accede-scenarios-")))
         failures = (play_with_rust if arguments.rust else play_with_package)(arguments, home, exits)

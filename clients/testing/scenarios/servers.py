@@ -23,10 +23,8 @@ class Servers:
 
     _database: Database | MySqlDatabase
 
-    def __init__(
-        self, home: Path, exits: ExitStack, mode: str, checks: str, is_mysql: bool = False
-    ) -> None:
-        self.home, self.mode, self.checks, self.is_mysql = home, mode, checks, is_mysql
+    def __init__(self, home: Path, exits: ExitStack, mode: str, is_mysql: bool = False) -> None:
+        self.home, self.mode, self.is_mysql = home, mode, is_mysql
         self.peer, self.network = web.Peer(), Network()
         self.provider = Provider(self.peer)
         self._processes, self._exits = Processes(home, exits), exits
@@ -55,8 +53,6 @@ class Servers:
         port, http = self._port(), self._port()
         listen = ["--listen", f"127.0.0.1:{port}", "--http-listen", f"127.0.0.1:{http}"]
         flags = ["--mode", self.mode, *listen]
-        if self.mode == "held" and self.checks != "level":
-            flags += ["--reads", "wait"]
         if self.is_mysql:
             flags += ["--allow-function", "conflict_once"]
         self._start("proxy", [self._daemon, "proxy", self._owner, *flags])
@@ -183,11 +179,7 @@ class Servers:
         return url
 
     def _environment(self, settings: Mapping[str, str]) -> dict[str, str]:
-        common = {"ACCEDE_COORDINATOR": ",".join(self.coordinators)}
-        checks = (
-            {"ACCEDE_SAFETY": "1"} if self.checks == "level" else {"ACCEDE_CHECKS": self.checks}
-        )
-        return {**os.environ, **common, **checks, **settings}
+        return {**os.environ, "ACCEDE_COORDINATOR": ",".join(self.coordinators), **settings}
 
     def _start(
         self, name: str, command: Sequence[str], settings: Mapping[str, str] | None = None

@@ -23,8 +23,6 @@ class World:
         self._has_async_hooks = has_async_hooks
         self.servers, self.peer = servers, servers.peer
         self.network, self.provider = servers.network, servers.provider
-        self.has_all_checks = servers.checks != "warn"
-        self.has_level = servers.checks == "level"
         self.is_held = servers.mode == "held"
         self.is_mysql = servers.is_mysql
         self.own_url = self.callee_url = f"{servers.service}/run"
