@@ -5,8 +5,8 @@
 #   docker compose exec coordinator /accede tx list
 #   docker compose down --volumes
 #
-# Services connect to postgres://app:app@127.0.0.1:6543/app. Run them with ACCEDE_SAFETY=1. For migrations and
-# psql, add ?options=-c%20accede.xid%3Dlocal. The console is at http://127.0.0.1:7700/console.
+# Services connect to postgres://app:app@127.0.0.1:6543/app. For psql and other clients without a package, add
+# ?options=-c%20accede.xid%3Dlocal. The console is at http://127.0.0.1:7700/console.
 # For actions and messages, give the coordinator the settings saga_callbacks and callback_credentials.
 name: accede
 
@@ -52,7 +52,6 @@ services:
     # Held sessions need no further step after a migration. AT would need `schema capture`.
     command: [proxy, --mode, held, --listen, "0.0.0.0:6543", --insecure, --http-listen, "127.0.0.1:6580"]
     environment:
-      ACCEDE_SAFETY: "1"
       ACCEDE_COORDINATOR: http://coordinator:7700
       PROXY_DATABASE_URL: *database
     ports:

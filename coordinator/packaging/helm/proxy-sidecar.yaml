@@ -47,7 +47,6 @@ spec:
             - name: PROXY_DATABASE_URL
               valueFrom:
                 secretKeyRef: { name: orders-database, key: direct-url }
-            - { name: ACCEDE_SAFETY, value: "1" }
             - { name: ACCEDE_COORDINATOR, value: "https://accede.shop.svc:7700" }
             - { name: ACCEDE_CLIENT_CA, value: /etc/accede/ca.crt }
             - { name: ACCEDE_CLIENT_TOKEN_FILE, value: /etc/accede/token }
@@ -73,7 +72,6 @@ spec:
             - name: DATABASE_URL
               valueFrom:
                 secretKeyRef: { name: orders-database, key: proxy-url }
-            - { name: ACCEDE_SAFETY, value: "1" }
             - { name: ACCEDE_COORDINATOR, value: "https://accede.shop.svc:7700" }
             - { name: ACCEDE_CLIENT_CA, value: /etc/accede/ca.crt }
             - { name: ACCEDE_CLIENT_TOKEN_FILE, value: /etc/accede/token }
