@@ -363,7 +363,7 @@ area_release() {
     slow alone task 'documentation builds' build_documentation
     slow alone task 'crates compile' packed_crates_compile
     with=zig slow alone task 'check for macOS' compiles_for_macos
-    slow alone task "API of $last_release" api_is_compatible
+    with=venv slow alone task 'upgrade under traffic' upgrade_under_traffic
     for commit in "${releases[@]}"; do
         builds=tests/system:cluster slow alone task "upgrade from $commit" upgrade_from "$commit"
     done
