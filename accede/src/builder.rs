@@ -2,13 +2,11 @@
 
 use std::{env, fmt};
 
-use accede_link::{context::test_body, safety, session::DEFAULT_COORDINATOR};
+use accede_link::{context::test_body, session::DEFAULT_COORDINATOR};
 use accede_rm_agent::{RmAgent, RmAgentBuilder, mariadb, postgres, sqlite};
 use accede_tm_client::{TransactionClient, TransactionClientBuilder};
 
 use crate::{Accede, Database, Error, database::unique_name, running, running::Running, tls};
-
-const SAFETY_LEVEL: u8 = 1;
 
 type ConfigureClient = Box<dyn FnOnce(TransactionClientBuilder) -> TransactionClientBuilder + Send>;
 
@@ -39,8 +37,6 @@ impl<P> fmt::Debug for Builder<P> {
 impl Builder {
     pub(crate) fn new(name: &str) -> Self {
         tls::ensure_default_provider();
-        // The level decides how the database's URL is read. `start` reports an unknown one.
-        let _ = safety::raise_to(SAFETY_LEVEL);
         let settings = Settings {
             name: name.to_owned(),
             resource: name.to_owned(),
@@ -115,8 +111,7 @@ impl<P> Builder<P> {
         self
     }
 
-    /// Starts the agent and the client at safety level 1. Neither the coordinator nor the database
-    /// has to be up.
+    /// Starts the agent and the client. Neither the coordinator nor the database has to be up.
     ///
     /// The coordinator is at `ACCEDE_COORDINATOR`, or else at `http://127.0.0.1:7700`. The
     /// credentials come from the `ACCEDE_CLIENT_…` variables.
@@ -139,7 +134,7 @@ impl<P> Builder<P> {
         let client = TransactionClient::builder(&coordinator).name(&settings.name);
         let steps = settings.client.into_iter();
         let client = steps.fold(client, |client, configure| configure(client));
-        let client = client.safety(SAFETY_LEVEL).build()?;
+        let client = client.build()?;
 
         accede_rm_agent::use_sqlx_errors();
         let has_agent = settings.has_agent || database.add.is_some();

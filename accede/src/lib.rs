@@ -71,8 +71,8 @@ mod tls;
 pub use accede_rm_agent as agent;
 #[doc(no_inline)]
 pub use accede_rm_agent::{
-    AtConnection, AtPool, AtTransaction, local, mariadb, message, postgres, propagate, retry,
-    schema, spawn_in_transaction, sqlite, sqlx,
+    AtConnection, AtPool, AtTransaction, carry, job, local, mariadb, message, postgres, propagate,
+    retry, schema, spawn_in_transaction, sqlite, sqlx,
 };
 pub use accede_rm_macros::{
     saga_step_through_accede as saga_step, subscriber_through_accede as subscriber,
@@ -106,5 +106,5 @@ pub type HttpClient = reqwest_middleware::ClientWithMiddleware;
 pub mod prelude {
     #[cfg(feature = "reqwest")]
     pub use crate::HttpClient;
-    pub use crate::{Accede, AtConnection, AtPool, AtTransaction, local, transaction};
+    pub use crate::{Accede, AtConnection, AtPool, AtTransaction, job, local, transaction};
 }

@@ -2,20 +2,20 @@
 
 use std::time::Duration;
 
-use accede_link::context::TransactionContext;
+use accede_link::context::{self, TransactionContext, unmarked};
 
-use crate::{global_lock, safety};
+use crate::global_lock;
 
 /// How a local transaction relates to global transactions, as determined when it begins.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Kind {
     /// A transaction whose statements run unmodified, and wait for no global transaction.
     Plain,
-    /// A read-only transaction: no global transaction is active, and the pool requires one for
-    /// writes.
+    /// A read-only transaction: the task has no global transaction and no mark, so it may have lost
+    /// one.
     ReadOnly,
-    /// Work in `local`, or in a request without an XID. It runs as with sqlx, but waits for the rows
-    /// that a global transaction may still undo.
+    /// Work in `local`, in a request without an XID, or in a process that has never had one. It runs
+    /// as with sqlx, but waits for the rows that a global transaction may still undo.
     Ordinary,
     /// A transaction in a `global_lock` scope. It has the limits of a branch, and always checks its
     /// row locks at the coordinator. Holds its lock timeout, or `None` for the pool's.
@@ -28,10 +28,10 @@ impl Kind {
     /// Returns the kind of local transaction to begin in the current task, which depends on its
     /// global transaction, or its `global_lock` or `local` scope.
     pub(crate) fn of_task() -> Self {
-        match (accede_link::context::current(), global_lock::limit()) {
+        match (context::current(), global_lock::limit()) {
             (Some(context), _) => Self::Branch(context),
             (None, Some(limit)) => Self::Checked(limit),
-            (None, None) if accede_link::context::is_local() => Self::Ordinary,
+            (None, None) if context::is_local() => Self::Ordinary,
             (None, None) => Self::Plain,
         }
     }
@@ -40,8 +40,10 @@ impl Kind {
     pub(crate) fn of_task_in(requires_transaction: bool) -> Self {
         match Self::of_task() {
             Self::Plain if requires_transaction => Self::ReadOnly,
-            Self::Plain if accede_link::context::is_local_by_level() => Self::Ordinary,
-            Self::Plain if safety::is_on() => Self::ReadOnly,
+            Self::Plain if context::is_local_by_default() || unmarked::is_excused() => {
+                Self::Ordinary
+            }
+            Self::Plain => Self::ReadOnly,
             other => other,
         }
     }
@@ -50,7 +52,7 @@ impl Kind {
     /// transaction, and `Branch` inside one, so that it does not wait for its own locks.
     pub(crate) fn checked() -> Self {
         match Self::of_task() {
-            Self::Plain if accede_link::context::is_local_by_level() => Self::Ordinary,
+            Self::Plain if context::is_local_by_default() => Self::Ordinary,
             Self::Plain => Self::Checked(None),
             other => other,
         }

@@ -68,24 +68,25 @@ pub enum Error {
         what: String,
     },
 
-    /// The pool accepts writes only inside a global transaction, but none is active in this task.
-    /// Nothing was written. This is a bug in the application, so a retry does not help.
+    /// A write has neither an XID nor a mark, so it may have lost its global transaction. Nothing was
+    /// written. This is a bug in the application, so a retry does not help.
     ///
-    /// Remedy: Propagate the XID: cover the route with `accede.layer()`, call it through
-    /// `accede.http(…)` or `StrictGrpcXid`, and start tasks with `spawn_in_transaction`. Start a
-    /// background worker with `accede.spawn`, and wrap other work without a transaction in `local`.
+    /// Remedy: Start a request's task with `spawn_in_transaction` or `carry`, cover the route with
+    /// `accede.layer()`, and call it through `accede.http(…)` or `StrictGrpcXid`. Wrap work that needs
+    /// no transaction in `job`, or in `local` if it must survive a rollback.
     #[error(
-        "a write to {resource} was attempted without a global transaction, but its pool \
-         requires one. Common causes: the route is not covered by `accede.layer()` or \
-         IncomingXidLayer (in axum, routes added after `.layer(…)` are not); the caller's client is \
-         not from `accede.http(…)`, and has no StrictOutgoingXidMiddleware or StrictGrpcXid; the \
-         task was started with `tokio::spawn` instead of `spawn_in_transaction`. Start a background \
-         worker with `accede.spawn`, and wrap other work that must never join a global transaction \
-         in `local`"
+        "a write to {}{resource} has no XID and no mark, so it was refused. If it belongs to a global \
+         transaction, start its task with `spawn_in_transaction` or `carry`, cover its route with \
+         `accede.layer()` (in axum, routes added after `.layer(…)` are not covered), and call that \
+         route through `accede.http(…)` or StrictGrpcXid. Otherwise wrap it in `job`, or in `local` \
+         if it must survive a rollback or its pool has `require_transaction()`",
+        .table.as_ref().map(|table| format!("the table {table} in ")).unwrap_or_default()
     )]
     WriteOutsideTransaction {
         /// The database's resource name.
         resource: Arc<str>,
+        /// The table, if the statement names it.
+        table: Option<String>,
     },
 
     /// A statement would begin, end or prepare the local transaction of an XA branch, which this

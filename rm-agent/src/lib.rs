@@ -39,10 +39,10 @@ pub use accede_link::process;
 pub use accede_link::session::Credentials;
 pub use accede_link::{
     context::{
-        NoTransaction, TransactionContext, carry, current_xid, local, scope, spawn_in_transaction,
-        suspend,
+        NoTransaction, TransactionContext, carry, current_xid, job, local, scope,
+        spawn_in_transaction, suspend,
     },
-    propagate, safety,
+    propagate,
 };
 pub use accede_rm_macros::{saga_step, subscriber, tcc, three_phase};
 pub use agent::{

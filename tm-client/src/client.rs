@@ -11,7 +11,6 @@ use std::{
 
 use accede_link::{
     context::rollback,
-    safety,
     session::{
         ClusterId, ConnectProblem, Credentials, Session, SessionError, SessionLimits,
         SessionOptions, SessionStatus, TransactionFrames,
@@ -109,7 +108,6 @@ pub struct TransactionClientBuilder {
     credentials: Credentials,
     announced: Vec<v1::Announce>,
     timeouts: Timeouts,
-    safety: u8,
 }
 
 impl TransactionClientBuilder {
@@ -128,12 +126,6 @@ impl TransactionClientBuilder {
             service: service.into(),
             endpoint: endpoint.into(),
         });
-        self
-    }
-
-    /// Raises the [safety level](crate::safety) of the whole process, as `ACCEDE_SAFETY` does. Use 1.
-    pub fn safety(mut self, level: u8) -> Self {
-        self.safety = level;
         self
     }
 
@@ -209,10 +201,6 @@ impl TransactionClientBuilder {
     /// Panics if called outside a Tokio runtime.
     pub fn build(self) -> Result<TransactionClient, Error> {
         check_name("the client's name", &self.name)?;
-        safety::raise_to(self.safety).map_err(|unknown| Error::InvalidOption {
-            option: "the safety level",
-            problem: unknown.to_string(),
-        })?;
         let name = format!("{}@{}", self.name, host_name());
         // Avoid zero, which means "none" in logs and tools.
         let client = rand::random::<u64>().max(1);
@@ -260,7 +248,6 @@ impl TransactionClient {
             name: program_name(),
             credentials: Credentials::from_env(),
             announced: Vec::new(),
-            safety: 0,
             session: SessionOptions {
                 addresses: vec![address.into()],
                 ..SessionOptions::default()

@@ -300,7 +300,7 @@ pub enum CommitError {
         reason: String,
     },
     /// The application ignored a failed call that a strict client ([`propagate`](crate::propagate))
-    /// detected, broke another rule of the [safety level](crate::safety), or called
+    /// detected, made another mistake that could commit half of the transaction, or called
     /// [`doom`](crate::context::doom). The transaction was rolled back. If
     /// the coordinator was unreachable, it rolls back at its timeout. None of its changes persist.
     ///

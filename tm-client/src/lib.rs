@@ -78,8 +78,7 @@
 //!   [`spawn_in_transaction`], or [`context::carry`] with other executors.
 //! - **Only the function that begins a transaction ends it.** [`Propagation`] determines which
 //!   functions join.
-//! - **Set `ACCEDE_SAFETY=1`.** At that [`safety`] level, an ignored error or forgotten work rolls the
-//!   transaction back.
+//! - **An ignored error or forgotten work rolls the transaction back.**
 //! - **Hooks run around a transaction.** [`TransactionClient::before_commit`] can still prevent the
 //!   commit, and [`TransactionClient::after_end`] receives the outcome.
 //! - If this process dies, its undecided transactions roll back as soon as its lease expires.
@@ -92,7 +91,7 @@
 //! [`gateway`] wraps each external request in a transaction.
 //!
 //! # Features
-//! `reqwest` enables `propagate::OutgoingXidMiddleware` for reqwest clients.
+//! `reqwest` enables `propagate::StrictOutgoingXidMiddleware` for reqwest clients.
 
 #[doc(hidden)]
 pub mod __macros;
@@ -121,8 +120,10 @@ mod worker;
 mod xid_generator;
 
 pub use accede_link::{
-    context::{self, NoTransaction, TransactionContext, current_xid, local, spawn_in_transaction},
-    propagate, safety,
+    context::{
+        self, NoTransaction, TransactionContext, current_xid, job, local, spawn_in_transaction,
+    },
+    propagate,
     session::{ClusterId, ConnectProblem, Credentials, SessionError, SessionLimits, SessionStatus},
 };
 pub use accede_proto::{Xid, v1::refusal::Code as RefusalCode};

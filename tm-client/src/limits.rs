@@ -28,7 +28,7 @@ pub const DECISION_PATIENCE: Duration = Duration::from_secs(30);
 /// at its timeout anyway.
 pub const ROLL_BACK_PATIENCE: Duration = Duration::from_secs(5);
 
-/// How long a rollback waits for the undo at safety level 1, or before a transaction is repeated.
+/// How long a rollback waits for the undo.
 pub const UNDO_PATIENCE: Duration = Duration::from_secs(5);
 
 /// The first and the longest pause before the client asks again whether an undo has ended.

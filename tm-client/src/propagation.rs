@@ -18,10 +18,8 @@ use crate::{HoldsTransactionError, Options, TransactionClient, run::Run};
 /// **Only the function that begins a transaction ends it.** A function that joins a transaction and
 /// returns `Err` does not roll anything back; its caller decides. If the caller propagates the
 /// error, as `?` does, the function that began the transaction returns it and everything rolls
-/// back. If the caller handles the error and continues, the transaction rolls back at
-/// [safety level](crate::safety) 1, unless the function has only read. Without the level it may commit, including any branches that the
-/// failed function had already committed locally. Use `RequiresNew` for work that must roll back on
-/// its own.
+/// back. If the caller handles the error and continues, the transaction still rolls back, unless the
+/// function has only read. Use `RequiresNew` for work that must roll back on its own.
 ///
 /// A suspended transaction resumes when the function returns. Until then it stays open, and its
 /// timeout keeps running.
@@ -55,8 +53,7 @@ impl TransactionClient {
     /// The call then returns `Ok` only if the coordinator decided to commit. If the transaction
     /// rolled back or its outcome is unknown, the value of `work` is dropped and the error says
     /// which. After [`CommitError::Unknown`], call [`outcome`](Self::outcome). An error from `work`
-    /// is returned unchanged after the rollback is decided, and at [safety level](crate::safety) 1
-    /// after the undo.
+    /// is returned unchanged after the undo.
     ///
     /// If `work` panics or this future is dropped, the transaction is rolled back in the
     /// background.

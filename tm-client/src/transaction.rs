@@ -7,7 +7,6 @@ use std::pin::Pin;
 use accede_link::{
     context::{DoomWatch, Scoped, TransactionContext, part::Part, rollback::RollsBack, scope},
     reason::one_line,
-    safety,
 };
 use accede_proto::{
     Xid,
@@ -37,8 +36,6 @@ pub struct GlobalTransaction {
     refused: RefusedCell,
     /// The request that the guard sends if it is dropped.
     unanswered: Unanswered,
-    /// Whether a rollback also waits for the undo.
-    pub(crate) awaits_undo: bool,
     /// Whether its end has found a conflict that nothing retried, here or in another service.
     pub(crate) has_conflict: bool,
     /// Set once the coordinator has confirmed a rollback.
@@ -69,7 +66,6 @@ impl GlobalTransaction {
             doom: DoomWatch::new(xid),
             refused,
             unanswered: Unanswered::NotAsked,
-            awaits_undo: safety::is_on(),
             has_conflict: false,
             rolled_back: None,
         }
@@ -209,7 +205,7 @@ impl GlobalTransaction {
         self.rolled_back = Some(back.clone());
         let (inner, (mut pause, longest)) = (&self.client.inner, limits::UNDO_PAUSES);
         let poll = async {
-            while self.awaits_undo && back.phase_two == PhaseTwo::Running {
+            while back.phase_two == PhaseTwo::Running {
                 sleep(pause).await;
                 pause = (pause * 2).min(longest);
                 if let Ok(Outcome::RolledBack(now)) = inner.ask_outcome(back.xid).await {
@@ -250,8 +246,8 @@ impl GlobalTransaction {
         Err(error)
     }
 
-    /// Requests a rollback and waits for the decision. The branches are then undone in the
-    /// background, which this also waits for at [safety level](crate::safety) 1. Operators see `reason` on a single line.
+    /// Requests a rollback and waits for the decision, and for up to
+    /// [`UNDO_PATIENCE`](limits::UNDO_PATIENCE) for the undo. Operators see `reason` on a single line.
     ///
     /// # Errors
     /// See [`RollBackError`]. Unless the error is [`RollBackError::Committed`], the transaction

@@ -6,10 +6,10 @@ use std::{
     time::Duration,
 };
 
+use accede_link::process;
 use accede_link::session::{
     ClusterId, ConnectProblem, QueuedFrames, Role, SendSlot, TransactionFrames,
 };
-use accede_link::{process, safety};
 use accede_proto::{
     Xid, header,
     v1::{self, refusal::Code, transaction_event, transaction_request},
@@ -281,14 +281,14 @@ fn give_up_begins(state: &mut State) {
 impl Role<TransactionFrames> for Worker {
     fn headers(&self) -> Vec<(&'static str, AsciiMetadataValue)> {
         let name = self.client_name.rsplit_once('@').unwrap_or_default().0;
-        let mut headers = vec![(header::PROCESS, process::describe_service(name))];
+        let process = process::describe_service(name);
+        let state = self.state.lock();
         // With this, a leader can let a transaction's calls run before it has logged the begin.
-        if safety::is_on() {
-            let state = self.state.lock();
-            let sent_through = state.begins.unlogged().last().map_or(0, |it| it.0.xid);
-            headers.push((header::SENT_THROUGH, sent_through.into()));
-        }
-        headers
+        let sent_through = state.begins.unlogged().last().map_or(0, |it| it.0.xid);
+        vec![
+            (header::PROCESS, process),
+            (header::SENT_THROUGH, sent_through.into()),
+        ]
     }
 
     fn opening(&self, cluster: Option<ClusterId>) -> transaction_request::Body {

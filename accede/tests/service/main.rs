@@ -8,3 +8,4 @@ mod process;
 mod support;
 mod testing;
 mod transactions;
+mod unmarked;

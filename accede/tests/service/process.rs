@@ -2,24 +2,22 @@
 
 use std::{env, thread};
 
-use accede::{Accede, Error, client::safety, transaction};
+use accede::{Accede, Error, transaction};
 use anyhow::{Result, ensure};
 use rustls::{ClientConfig, crypto::CryptoProvider};
 use tokio::{process::Command, runtime::Runtime};
 
 use crate::support::{Coordinator, nowhere};
 
-/// Runs an ignored test of this module in a new process.
-async fn run_alone(test: &str, coordinator: &str) -> Result<()> {
+/// Runs an ignored test in a new process, and returns its output.
+pub(crate) async fn run_alone(test: &str, coordinator: &str) -> Result<String> {
     let mut command = Command::new(env::current_exe()?);
-    command.args(["--ignored", "--exact", &format!("process::{test}")]);
-    command
-        .env("ACCEDE_COORDINATOR", coordinator)
-        .env_remove("ACCEDE_SAFETY");
+    command.args(["--ignored", "--exact", test]);
+    command.env("ACCEDE_COORDINATOR", coordinator);
     let output = command.output().await?;
     let printed = String::from_utf8_lossy(&output.stdout);
     ensure!(printed.contains("ok. 1 passed"), "{printed}");
-    Ok(())
+    Ok(printed.into_owned())
 }
 
 #[transaction]
@@ -31,10 +29,11 @@ async fn nothing() -> Result<(), Error> {
 async fn main_finds_the_coordinator_in_the_environment() -> Result<()> {
     let coordinator = Coordinator::start().await?;
     run_alone(
-        "main_of_a_service",
+        "process::main_of_a_service",
         &format!("{},{}", nowhere(), coordinator.url()),
     )
-    .await
+    .await?;
+    Ok(())
 }
 
 #[tokio::test]
@@ -46,7 +45,6 @@ async fn main_of_a_service() -> Result<()> {
     };
     assert!(matches!(nothing().await, Err(Error::NotRunning)));
     let accede = Accede::builder("front").start().await?;
-    assert!(safety::is_on());
     nothing().await?;
     on_another_runtime().await??;
     accede.shutdown().await;
@@ -63,7 +61,8 @@ async fn main_of_a_service() -> Result<()> {
 
 #[tokio::test]
 async fn instance_ends_with_its_runtime() -> Result<()> {
-    run_alone("two_runtimes_in_turn", &nowhere()).await
+    run_alone("process::two_runtimes_in_turn", &nowhere()).await?;
+    Ok(())
 }
 
 #[test]
@@ -77,8 +76,13 @@ fn two_runtimes_in_turn() -> Result<()> {
 
 #[tokio::test]
 async fn rustls_gets_a_provider_unless_the_application_has_chosen_one() -> Result<()> {
-    run_alone("rustls_without_a_provider", &nowhere()).await?;
-    run_alone("rustls_with_the_provider_of_the_application", &nowhere()).await
+    run_alone("process::rustls_without_a_provider", &nowhere()).await?;
+    run_alone(
+        "process::rustls_with_the_provider_of_the_application",
+        &nowhere(),
+    )
+    .await?;
+    Ok(())
 }
 
 #[test]

@@ -79,7 +79,7 @@ async fn ordinary_writes_run_in_public_routes_and_workers_but_nowhere_else() -> 
     accede
         .spawn(async move { insert(&pool, "worker").await })
         .await??;
-    let lost = insert(&accede.pool(), "lost").await.expect_err("level 1");
+    let lost = insert(&accede.pool(), "lost").await.expect_err("no mark");
     assert!(is_refused_write(&lost), "{lost}");
     assert_eq!(rooms(&accede.pool()).await?, ["public", "worker"]);
     Ok(())

@@ -1,13 +1,16 @@
 //! Support for Diesel's PostgreSQL connections, in an r2d2 pool.
 
+use std::sync::Arc;
+
 use accede_link::context;
 use diesel::{
-    PgConnection,
+    PgConnection, RunQueryDsl as _,
     connection::SimpleConnection as _,
     r2d2::{Builder, ConnectionManager, Pool, PoolError, PooledConnection},
+    sql_types::{Nullable, Text},
 };
 
-use crate::bypass::{CHECK, Checked};
+use crate::bypass::{CHECK, Known, PROXY_STATE};
 
 type Manager = ConnectionManager<PgConnection>;
 
@@ -34,7 +37,7 @@ pub enum Error {
 #[derive(Clone)]
 pub struct XidPool {
     pool: Pool<Manager>,
-    checked: Checked,
+    known: Arc<Known>,
 }
 
 impl XidPool {
@@ -46,7 +49,7 @@ impl XidPool {
     pub fn new(builder: Builder<Manager>, url: &str) -> Result<Self, Error> {
         Ok(Self {
             pool: builder.build(Manager::new(url))?,
-            checked: Checked::default(),
+            known: Known::of(url),
         })
     }
 
@@ -83,13 +86,20 @@ impl XidPool {
     /// If there is no connection.
     pub fn get(&self) -> Result<PooledConnection<Manager>, Error> {
         let mut connection = self.pool.get()?;
-        if self.checked.is_due() {
+        if self.known.is_check_due() {
             for statement in CHECK {
                 connection.batch_execute(statement)?;
             }
-            self.checked.pass();
+            self.known.pass();
         }
-        connection.batch_execute(&crate::set_xid_statement())?;
+        let implies_local = &self.known.implies_local;
+        if implies_local.get().is_none() && crate::needs_no_mark() {
+            let state = diesel::dsl::sql::<Nullable<Text>>(PROXY_STATE);
+            let state: Option<String> = state.get_result(&mut connection)?;
+            implies_local.get_or_init(|| state.is_some());
+        }
+        let implies_local = implies_local.get() == Some(&true) && crate::needs_no_mark();
+        connection.batch_execute(&crate::statement(implies_local))?;
         Ok(connection)
     }
 }

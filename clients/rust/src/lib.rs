@@ -13,27 +13,34 @@ pub mod diesel;
 #[cfg(feature = "tokio-postgres")]
 pub mod tokio_postgres;
 
-use accede_link::{
-    context::{self, part::Written},
-    safety,
-};
+use accede_link::context::{self, part::Written, unmarked};
 
 /// Returns the statement that tells the proxy the current task's XID, or that it has none.
 ///
 /// For drivers without a module here: run it on its own each time a task takes a connection.
 #[must_use]
 pub fn set_xid_statement() -> String {
+    statement(needs_no_mark())
+}
+
+/// Whether the current task is ordinary work without `local`: it serves a request that has no XID, or
+/// the process has never had one.
+fn needs_no_mark() -> bool {
+    context::is_local_by_default() || unmarked::is_excused()
+}
+
+fn statement(implies_local: bool) -> String {
     // A saga step knows its XID, but must not join that transaction.
     match context::joinable() {
-        // At the safety level, the request may already have been released for a retry.
-        Some(context) if safety::is_on() && context.begin_work("a connection's use").is_err() => {
+        // The request may already have been released for a retry.
+        Some(context) if context.begin_work("a connection's use").is_err() => {
             "SET accede.xid = 'closed'".to_owned()
         }
         Some(context) => {
             context.note_written(Written::Maybe);
             format!("SET accede.xid = '{}'", context.xid())
         }
-        None if context::is_local() => "SET accede.xid = 'local'".to_owned(),
+        None if implies_local || context::is_local() => "SET accede.xid = 'local'".to_owned(),
         None => "SET accede.xid = ''".to_owned(),
     }
 }

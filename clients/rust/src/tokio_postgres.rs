@@ -1,6 +1,8 @@
 //! Support for a single tokio-postgres client, or one from any pool.
 
-use tokio_postgres::{Client, Error};
+use std::sync::OnceLock;
+
+use tokio_postgres::{Client, Error, SimpleQueryMessage};
 
 /// Makes the client's following statements part of the current task's transaction, or of none.
 ///
@@ -11,7 +13,21 @@ use tokio_postgres::{Client, Error};
 /// # Errors
 /// If the connection is lost.
 pub async fn join(client: &mut Client) -> Result<(), Error> {
-    client.batch_execute(&crate::set_xid_statement()).await
+    join_with(client, &OnceLock::new()).await
+}
+
+/// Like [`join`], but remembers whether the client's pool may imply `local`.
+pub(crate) async fn join_with(
+    client: &Client,
+    implies_local: &OnceLock<bool>,
+) -> Result<(), Error> {
+    if implies_local.get().is_none() && crate::needs_no_mark() {
+        let answer = client.simple_query(crate::bypass::PROXY_STATE).await?;
+        let has_value = |it: &_| matches!(it, SimpleQueryMessage::Row(row) if row.get(0).is_some());
+        implies_local.get_or_init(|| answer.iter().any(has_value));
+    }
+    let implies_local = implies_local.get() == Some(&true) && crate::needs_no_mark();
+    client.batch_execute(&crate::statement(implies_local)).await
 }
 
 /// Checks that the client is connected to the proxy. Call it once, outside a local transaction, and
@@ -24,6 +40,6 @@ pub async fn require_proxy(client: &mut Client) -> Result<(), Error> {
     for statement in crate::bypass::CHECK {
         client.batch_execute(statement).await?;
     }
-    // Otherwise a write that has lost its XID would pass `accede.xid=required`.
+    // Otherwise a write that has lost its XID would pass as ordinary work.
     client.batch_execute("SET accede.xid = ''").await
 }

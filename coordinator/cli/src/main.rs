@@ -96,7 +96,6 @@ fn main() -> ExitCode {
 }
 
 fn run(cli: Cli, output: Output) -> Result<(), Failure> {
-    accede_link::safety::raise_to(0).map_err(|unknown| Failure::usage(unknown.to_string()))?;
     let start = |threads| {
         tokio::runtime::Builder::new_multi_thread()
             .worker_threads(threads)

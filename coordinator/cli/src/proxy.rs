@@ -1,6 +1,6 @@
 //! Implements `accede proxy`.
 
-use accede_link::{process, safety};
+use accede_link::process;
 use accede_proxy::{Config, Error, HeldConfig, Isolation, MySqlConfig, Proxy};
 use accede_rm_agent::mariadb;
 
@@ -26,12 +26,6 @@ pub(crate) async fn run(
     let (mysql, held) = (mysql_config(given)?, held_config(given)?);
     let (agent, name) = agent_builder(&given.agent, &given.url, "proxy", coordinator, output)?;
     describe_process(name, given.mode, given.held.reads);
-    if !safety::is_on() {
-        tracing::warn!(
-            "this proxy runs without ACCEDE_SAFETY=1, so some mistakes can commit half of a \
-             transaction; see docs/operations/safety-level.md"
-        );
-    }
     let mut signals = Signals::new()?;
     // Each client connection needs two file descriptors.
     accede_server::raise_file_limit();
@@ -74,12 +68,12 @@ pub(crate) async fn run(
 
 /// The safety level implies `--require-transaction`.
 pub(crate) fn requires_transaction(flag: bool) -> bool {
-    flag || safety::is_on()
+    flag || accede_proto::checks::has_level()
 }
 
 /// The safety level makes `--reads wait` the default.
 pub(crate) fn reads_wait(flag: Option<HeldReads>) -> bool {
-    flag.map_or(safety::is_on(), |reads| reads == HeldReads::Wait)
+    flag.is_none_or(|reads| reads == HeldReads::Wait)
 }
 
 /// Sets how `accede status` lists this process.

@@ -28,7 +28,6 @@ fn main() -> anyhow::Result<()> {
         let agent = RmAgent::builder("stock")
             .coordinator("http://127.0.0.1:7700")
             .postgres("stock", &url)
-            .safety(1)
             .start()
             .await?;
         let db = AtDatabase::from(agent.postgres_pool("stock")?);

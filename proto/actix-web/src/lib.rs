@@ -50,7 +50,7 @@ pub struct IncomingXid {
 }
 
 impl IncomingXid {
-    /// Runs a request without the headers outside any transaction.
+    /// Runs a request without the headers as ordinary work.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
@@ -64,8 +64,8 @@ impl IncomingXid {
         Self { without_xid }
     }
 
-    /// Runs a request without the headers inside [`local`](accede_link::context::local), as
-    /// [`new`](Self::new) does at [safety level](accede_link::safety) 1.
+    /// Runs a request without the headers inside [`local`](accede_link::context::local), so that it
+    /// can write even to a pool that was told to require a transaction.
     #[must_use]
     pub fn local() -> Self {
         let without_xid = WithoutXid::Local;

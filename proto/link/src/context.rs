@@ -3,6 +3,9 @@
 //! The context is task-local: it survives `.await`, but does not cross `tokio::spawn`. Use
 //! [`spawn_in_transaction`] to pass it to a new task, and [`carry`] to attach it to a future that
 //! runs elsewhere.
+//!
+//! Once the process has had an XID, the writes of code without any context are refused, because it
+//! may have lost its transaction. Mark such code with [`job`] or [`local`] if it never had one.
 
 #[doc(hidden)]
 pub mod attempt;
@@ -13,20 +16,26 @@ pub mod part;
 pub mod rollback;
 #[doc(hidden)]
 pub mod test_body;
+#[doc(hidden)]
+pub mod unmarked;
+mod violation;
 
 use std::{future::Future, time::Duration};
 
 use accede_proto::Xid;
+use futures_util::{FutureExt as _, future::lazy};
 use tokio::{
     task::{JoinHandle, futures::TaskLocalFuture},
     time::Instant,
 };
 use tracing::{Instrument as _, Span, instrument::Instrumented};
 
-use crate::{clock, safety};
+use crate::clock;
 
+pub(crate) use doom::doom_transaction;
 pub use doom::{DoomWatch, doom};
-pub(crate) use doom::{doom_transaction, is_open_here};
+#[doc(hidden)]
+pub use violation::Violation;
 
 tokio::task_local! {
     static CURRENT: Option<TransactionContext>;
@@ -65,8 +74,9 @@ enum Role {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Local {
     No,
-    /// The safety level allows it, unless a pool was told to require a transaction. So the level
-    /// never lifts a refusal.
+    /// It serves a caller that has lost its XID, and its own calls say the same.
+    Lost,
+    /// A request or a handler without an XID may, unless its pool was told to require a transaction.
     Implied,
     Chosen,
 }
@@ -75,6 +85,8 @@ impl TransactionContext {
     /// Creates a context with an unknown deadline.
     #[must_use]
     pub fn new(xid: Xid) -> Self {
+        // No code can run under an XID without passing here first.
+        unmarked::note_xid();
         Self {
             xid,
             deadline: None,
@@ -88,8 +100,10 @@ impl TransactionContext {
         let is_awaited = waiting.is_some();
         let xid = waiting.or(Xid::from_u64(1)).expect("1 is a valid XID");
         Self {
+            xid,
+            deadline: None,
             role: Role::Outside { is_awaited, local },
-            ..Self::new(xid)
+            part: 0,
         }
     }
 
@@ -176,19 +190,7 @@ pub struct NoTransaction;
 /// Returns the current task's transaction, if any.
 #[must_use]
 pub fn current() -> Option<TransactionContext> {
-    in_scope().flatten()
-}
-
-/// Returns the transaction that the enclosing `scope` call set, or `Some(None)` if that call
-/// deliberately set none. Returns `None` outside any `scope` call, as after `tokio::spawn`.
-pub(crate) fn in_scope() -> Option<Option<TransactionContext>> {
-    scoped().map(|context| context.filter(TransactionContext::is_inside))
-}
-
-/// Returns what the enclosing `scope` call has set. A test's body counts as such a call.
-fn scoped() -> Option<Option<TransactionContext>> {
-    let set = CURRENT.try_with(|context| *context).ok();
-    set.or_else(|| test_body::context().map(Some))
+    stored().filter(TransactionContext::is_inside)
 }
 
 /// Like [`current`], but includes what [`local`] and [`suspend`] have set. The result is good only for
@@ -196,7 +198,8 @@ fn scoped() -> Option<Option<TransactionContext>> {
 #[doc(hidden)]
 #[must_use]
 pub fn stored() -> Option<TransactionContext> {
-    scoped()?
+    let set = CURRENT.try_with(|context| *context);
+    set.unwrap_or_else(|_| test_body::context())
 }
 
 /// Returns the XID of the transaction that waits for the current task, even inside [`suspend`].
@@ -220,11 +223,19 @@ pub fn is_local() -> bool {
     local_kind() == Local::Chosen
 }
 
-/// Returns true in a request or a handler that only the safety level runs as ordinary work.
+/// Returns true in a request or a handler that is ordinary work because it has no transaction.
 #[doc(hidden)]
 #[must_use]
-pub fn is_local_by_level() -> bool {
+pub fn is_local_by_default() -> bool {
     local_kind() == Local::Implied
+}
+
+/// Returns true if the current task, or the caller that it serves, may have lost its transaction.
+pub(crate) fn may_be_lost() -> bool {
+    match stored() {
+        Some(_) => local_kind() == Local::Lost,
+        None => !unmarked::is_excused(),
+    }
 }
 
 fn local_kind() -> Local {
@@ -237,8 +248,8 @@ fn local_kind() -> Local {
 /// Returns the context for a request or a handler that has no transaction.
 #[doc(hidden)]
 #[must_use]
-pub fn by_level() -> Option<TransactionContext> {
-    safety::is_on().then(|| TransactionContext::outside(None, Local::Implied))
+pub fn by_default() -> TransactionContext {
+    TransactionContext::outside(None, Local::Implied)
 }
 
 /// Returns the current task's transaction if it can be joined. A saga step cannot join its own
@@ -265,8 +276,8 @@ pub fn require() -> Result<TransactionContext, NoTransaction> {
 /// A future that runs in a given context. Created by [`scope`].
 pub type Scoped<F> = Instrumented<TaskLocalFuture<Option<TransactionContext>, F>>;
 
-/// Runs `future` in `context` instead of the caller's context. `None` suspends the caller's
-/// transaction while `future` runs.
+/// Runs `future` in `context` instead of the caller's context. With `None`, it has no context, like
+/// a task from `tokio::spawn`; use [`suspend`] or [`local`] to leave a transaction on purpose.
 ///
 /// Events that `future` logs with `tracing` are in the span `transaction`, which has an `xid`
 /// field.
@@ -310,6 +321,25 @@ pub fn local<F: Future>(future: F) -> Scoped<F> {
     )
 }
 
+/// Marks work that needs no transaction, such as a scheduled job or a queue's worker.
+///
+/// Without a context, `future` runs as in [`local`]. Otherwise it keeps the context, so a job that is
+/// called inside a transaction joins it, and is rolled back with it.
+pub fn job<F: Future>(future: F) -> impl Future<Output = F::Output> {
+    let of_caller = stored();
+    lazy(move |_| {
+        // The two differ in `tokio::spawn(job(…))` and in `transaction.scope(job(…))`, and neither may
+        // drop its transaction.
+        let context = match stored() {
+            Some(here) if here.is_inside() => Some(here),
+            here => of_caller.or(here),
+        };
+        let local = TransactionContext::outside(None, Local::Chosen);
+        scope(context.or(Some(local)), future)
+    })
+    .flatten()
+}
+
 /// Attaches the caller's context, even an empty one, to a future that runs elsewhere, such as in a
 /// `JoinSet`, a worker pool or a stream.
 pub fn carry<F: Future>(future: F) -> Scoped<F> {
@@ -319,8 +349,8 @@ pub fn carry<F: Future>(future: F) -> Scoped<F> {
 /// Spawns a task in the caller's transaction.
 ///
 /// The transaction does not wait for the task. Await the handle before the transaction ends, or the
-/// task's writes are refused as too late. At [safety level](crate::safety) 1, the transaction then
-/// rolls back, also if the task was aborted but not awaited.
+/// task's writes are refused as too late. The transaction then rolls back, also if the task was
+/// aborted but not awaited.
 ///
 /// # Errors
 /// [`NoTransaction`] if the caller has no transaction. The task is not spawned.
@@ -390,6 +420,21 @@ mod tests {
             assert_eq!(suspend(seen()).await, (None, Some(xid(7)), false));
             let carried = local(async { tokio::spawn(carry(seen())).await }).await;
             assert_eq!(carried.expect("no panic"), (None, Some(xid(7)), true));
+        })
+        .await;
+    }
+
+    #[tokio::test]
+    async fn job_is_local_only_without_a_context() {
+        let seen = async || (current_xid(), is_local());
+        let (inside, joined) = (Some(xid(7).into()), (Some(xid(7)), false));
+        assert_eq!(job(seen()).await, (None, true));
+        assert_eq!(carry(job(seen())).await, (None, true));
+        assert_eq!(suspend(job(seen())).await, (None, false));
+        assert_eq!(scope(inside, job(seen())).await, joined);
+        scope(inside, async {
+            assert_eq!(job(seen()).await, joined);
+            assert_eq!(tokio::spawn(job(seen())).await.expect("no panic"), joined);
         })
         .await;
     }

@@ -12,7 +12,6 @@ pub mod idempotency;
 pub mod process;
 pub mod propagate;
 pub mod reason;
-pub mod safety;
 pub mod session;
 pub mod trace;
 

@@ -9,7 +9,7 @@ use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use tokio::time::Instant;
 use tonic::metadata::AsciiMetadataValue;
 
-use crate::{clock, safety};
+use crate::clock;
 
 /// The kind, the name and the mode of the `accede` command whose agents run in this process.
 static COMMAND: OnceLock<(&str, String, &str)> = OnceLock::new();
@@ -80,7 +80,7 @@ fn describe(kind: &str, name: &str, more: &[(&str, &str)]) -> AsciiMetadataValue
         ("name", name),
         ("library", "rust"),
         ("version", env!("CARGO_PKG_VERSION")),
-        ("safety", if safety::is_on() { "1" } else { "0" }),
+        ("safety", "1"),
         ("host", host()),
         ("pid", &std::process::id().to_string()),
         (

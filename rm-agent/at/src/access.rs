@@ -1,6 +1,7 @@
 //! Tells from a statement's tokens, without the catalog, what it may read and which table it locks.
 
 mod tables;
+mod written;
 
 use std::{
     borrow::Cow,
@@ -16,6 +17,8 @@ use crate::{
     table::Table,
     token::{Token, TokenKind, is_keyword_at},
 };
+
+pub use written::written_table;
 
 /// The dialect of a text.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -104,16 +107,7 @@ pub struct Access {
 
 impl Access {
     pub fn of(sql: &str, syntax: Syntax) -> Self {
-        let tokens = match syntax {
-            Syntax::Postgres => postgres::lexer::tokenize(sql),
-            Syntax::MySql => mysql::lexer::tokenize(sql),
-        };
-        let text = tokens.map(|tokens| Text {
-            sql,
-            syntax,
-            tokens,
-        });
-        let known = text.ok().and_then(|text| text.access());
+        let known = Text::of(sql, syntax).and_then(|text| text.access());
         known.unwrap_or_else(|| Self::unknown(syntax))
     }
 
@@ -160,6 +154,18 @@ struct Text<'a> {
 }
 
 impl<'a> Text<'a> {
+    fn of(sql: &'a str, syntax: Syntax) -> Option<Self> {
+        let tokens = match syntax {
+            Syntax::Postgres => postgres::lexer::tokenize(sql),
+            Syntax::MySql => mysql::lexer::tokenize(sql),
+        };
+        Some(Self {
+            sql,
+            syntax,
+            tokens: tokens.ok()?,
+        })
+    }
+
     fn is(&self, index: usize, words: &[&str]) -> bool {
         let is = |word: &&str| is_keyword_at(self.sql, &self.tokens, index, word);
         words.iter().any(is)

@@ -15,10 +15,7 @@ use std::{
     time::Duration,
 };
 
-use accede_link::{
-    context::{self, TransactionContext, part::Written},
-    safety::Violation,
-};
+use accede_link::context::{self, TransactionContext, Violation, part::Written};
 use accede_proto::v1::Mode;
 use accede_rules::three_phase::{Knows, May};
 use bytes::Bytes;
@@ -357,9 +354,7 @@ pub(crate) async fn run_handler(
     work: impl Future<Output = Result<(), HandlerError>> + Send,
     of_database: fn(&sqlx::Error) -> PhaseTwoError,
 ) -> Result<(), PhaseTwoError> {
-    // A saga step has a context. The other handlers are ordinary work, whose calls have lost nothing.
-    let context = context::stored().or_else(context::by_level);
-    let ended = context::scope(context, catch_panic(work)).await;
+    let ended = catch_panic(work).await;
     ended.map_err(|error| error.into_phase_two_error(of_database))
 }
 
@@ -369,6 +364,9 @@ pub(crate) async fn catch_panic<T>(
 ) -> Result<T, HandlerError> {
     use futures_util::FutureExt as _;
     cancel_point().await;
+    // A saga step has a context. The other handlers are ordinary work, whose calls have lost nothing.
+    let context = context::stored().unwrap_or_else(context::by_default);
+    let work = context::scope(Some(context), work);
     // Catching the panic is safe: the local transaction is rolled back, so the handler's partial
     // work is never seen.
     let ended = std::panic::AssertUnwindSafe(work).catch_unwind().await;

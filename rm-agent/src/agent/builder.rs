@@ -96,7 +96,6 @@ pub struct RmAgentBuilder {
     broker: Option<Broker>,
     endpoint: Option<String>,
     requires_transactions: bool,
-    safety: u8,
     expects_messages: bool,
     sweeps_fences: bool,
     /// In a test, the name under which the coordinator knows each database.
@@ -129,7 +128,6 @@ impl RmAgentBuilder {
             broker: None,
             endpoint: None,
             requires_transactions: false,
-            safety: 0,
             expects_messages: false,
             sweeps_fences: false,
             test_names: BTreeMap::new(),
@@ -315,8 +313,8 @@ impl RmAgentBuilder {
         self
     }
 
-    /// Makes all of this agent's databases refuse writes outside a global transaction; see
-    /// [`AtPoolBuilder::require_transaction`]. Recommended.
+    /// Makes all of this agent's databases require a transaction or a mark for every write; see
+    /// [`AtPoolBuilder::require_transaction`].
     pub fn require_transaction(mut self) -> Self {
         self.requires_transactions = true;
         self
@@ -326,13 +324,6 @@ impl RmAgentBuilder {
     #[doc(hidden)]
     pub fn require_transactions(self) -> Self {
         self.require_transaction()
-    }
-
-    /// Raises the [safety level](crate::safety) of the whole process, as `ACCEDE_SAFETY` does. Use 1.
-    /// Its pools then refuse a write that has lost its context.
-    pub fn safety(mut self, level: u8) -> Self {
-        self.safety = level;
-        self
     }
 
     /// Sets the agent's limits and timeouts.
@@ -382,8 +373,6 @@ impl RmAgentBuilder {
 
     async fn build_and_connect(self) -> Result<RmAgent, Error> {
         let coordinators = self.check()?;
-        crate::safety::raise_to(self.safety)
-            .map_err(|unknown| Error::Configuration(format!("the safety level {unknown}")))?;
         let mut prepared = Prepared::new(&self.names().collect::<Vec<_>>());
         prepared.announce = self.endpoint.map(|endpoint| Announce {
             service: self.name.clone(),

@@ -2,7 +2,7 @@
 
 use std::{fmt, sync::Arc};
 
-use accede_link::context::{current_xid, scope};
+use accede_link::context::current_xid;
 use accede_proto::{Xid, v1::MessageDelivery};
 use futures_util::future::BoxFuture;
 use prost::Message as _;
@@ -148,7 +148,7 @@ where
                 subscription: handlers.name,
                 tables: Arc::clone(&self.tables),
             };
-            let work = scope(None, (handlers.handle)(service, envelope));
+            let work = (handlers.handle)(service, envelope);
             run_handler(work, PhaseTwoError::of_driver).await
         })
     }

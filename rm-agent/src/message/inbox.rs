@@ -2,7 +2,7 @@
 //! `accede_inbox`.
 
 use accede_link::{
-    context::{TransactionContext, scope},
+    context::{TransactionContext, by_default, scope},
     trace,
 };
 use accede_proto::{TRACEPARENT, Xid, v1::MessageDelivery};
@@ -73,7 +73,7 @@ impl<H: MessageHandler> Bound<H> {
             return Ok(Delivery::Duplicate);
         }
         let message = Received::read(delivery, xid).map_err(|why| self.unreadable(&why))?;
-        let context = xid.map(TransactionContext::of_step);
+        let context = xid.map_or_else(by_default, TransactionContext::of_step);
         let span = trace::continued(message.headers.get(TRACEPARENT).map(String::as_str), || {
             tracing::info_span!(
                 "receive",
@@ -82,7 +82,7 @@ impl<H: MessageHandler> Bound<H> {
             )
         });
         let work = span
-            .in_scope(|| scope(context, self.handler.handle(tx, message)))
+            .in_scope(|| scope(Some(context), self.handler.handle(tx, message)))
             .instrument(span);
         run_handler(work, <FencesOf<H> as Fences>::failure).await?;
         fences.commit_received(tx).await?;

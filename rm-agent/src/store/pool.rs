@@ -23,7 +23,10 @@ use std::{
 };
 
 use accede_connect::{Login, Probe, Server};
-use accede_link::context::{TransactionContext, waiting_xid};
+use accede_link::{
+    context::{TransactionContext, waiting_xid},
+    process,
+};
 use accede_proto::Xid;
 use futures_util::future::BoxFuture;
 use sqlx::{Pool, SqlSafeStr, pool::PoolConnection};
@@ -54,7 +57,7 @@ use super::{
     xa::Ending,
 };
 use crate::{
-    at::access::Access,
+    at::access::{Access, Syntax, written_table},
     context::Kind,
     error::{Error, sqlx_form::for_application},
     limits,
@@ -274,15 +277,27 @@ impl<DB: Dialect> AtPool<DB> {
         self.inner.connection_cache.has_waiters()
     }
 
-    /// Converts the database's refusal of a write into [`Error::WriteOutsideTransaction`], for a
-    /// transaction that is read-only because it is outside a global one. `alone` means that the
+    /// Converts the database's refusal of `sql` into [`Error::WriteOutsideTransaction`], for a
+    /// transaction that is read-only because it has neither an XID nor a mark. `alone` means that the
     /// statement ran without an explicit transaction.
-    pub(super) fn explain_refused_write(&self, error: sqlx::Error, alone: bool) -> sqlx::Error {
+    pub(super) fn explain_refused_write(
+        &self,
+        error: sqlx::Error,
+        sql: &str,
+        alone: bool,
+    ) -> sqlx::Error {
         if !DB::refuses_write(&error, alone) {
             return error;
         }
+        // SQLite accepts the quotes of MySQL.
+        self.refuse_write(written_table(sql, DB::SYNTAX.unwrap_or(Syntax::MySql)))
+    }
+
+    /// Counts a write that has neither an XID nor a mark, and returns its error.
+    pub(super) fn refuse_write(&self, table: Option<String>) -> sqlx::Error {
+        process::count_unmarked_write();
         let resource = Arc::clone(&self.inner.resource);
-        let refusal = Error::WriteOutsideTransaction { resource };
+        let refusal = Error::WriteOutsideTransaction { resource, table };
         // Nobody may see the result of a task that has lost its context.
         static LOGGED: Once = Once::new();
         LOGGED.call_once(|| tracing::warn!("{refusal}. This is logged only once"));

@@ -219,9 +219,8 @@ impl<DB: Dialect> AtConnection<DB> {
         }
     }
 
-    /// Whether the transaction is read-only because the pool requires a global transaction for
-    /// writes and there is none.
-    fn only_reads(&self) -> bool {
+    /// Whether the transaction is read-only because it has neither an XID nor a mark.
+    pub(super) fn only_reads(&self) -> bool {
         matches!(self.kind, Kind::ReadOnly)
     }
 

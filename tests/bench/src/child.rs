@@ -27,9 +27,6 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(120);
 /// How much of a program's output is shown when it fails.
 const TAIL_BYTES: usize = 2000;
 
-/// A command prefix that runs a program at the safety level, as the guides recommend.
-pub(crate) const AT_SAFETY_LEVEL: [&str; 2] = ["env", "ACCEDE_SAFETY=1"];
-
 /// A running program.
 pub(crate) struct Running {
     supervisor: Child,

@@ -40,8 +40,8 @@ A front calls the stock, order and account services over HTTP, one after another
 PostgreSQL server, with autovacuum on, and in Rust its own process. All ways run the same SQL on the tables of the
 example shop, and take turns. The CPU time of a proxy counts as that of its service. In the ways
 through the proxy, the front begins and commits over HTTP, as the packages do.
-Accede's proxies and the services in Rust run with ACCEDE_SAFETY=1. So a service asks the coordinator
-before it runs a call, and reads in held sessions wait for undecided rows.
+A service in Rust asks the coordinator before it runs a call, and reads in held sessions wait for
+undecided rows.
 
 Orders arrive at random at a fixed mean rate, and their time counts from when they were due. A way
 sustains a rate if the 99th percentile is under 100 ms, at most 1 % of the orders are refused, and

@@ -20,15 +20,15 @@ use tempfile::TempDir;
 
 use crate::{
     at::server::{Database, Kind, ROWS},
-    child::{AT_SAFETY_LEVEL, Running},
+    child::Running,
     coordinator::Coordinator,
     repeat,
     report::{self, Row, Sample, median, progress, rounded},
 };
 
 const EXPLANATION: &str = "\
-The variants of a workload take turns. Results are medians over rounds. The proxy runs with
-ACCEDE_SAFETY=1, so in held mode, reads under an XID or 'local' wait for undecided rows.
+The variants of a workload take turns. Results are medians over rounds. In held mode, reads
+under an XID or 'local' wait for undecided rows.
 
 Workloads:
   plain        a read of one row without an XID. On PostgreSQL, pgbench sends it, and the baseline is
@@ -283,8 +283,7 @@ impl<'a> Bench<'a> {
             &listen,
         ];
         let argv = argv.iter().chain(flags).map(Path::new);
-        let prefix = AT_SAFETY_LEVEL.map(Path::new).into_iter();
-        let argv = prefix.chain([self.accede]).chain(argv);
+        let argv = [self.accede].into_iter().chain(argv);
         let folder = TempDir::with_prefix("accede-bench-")?;
         let running = Running::start("the proxy", "TERM", folder, argv)?;
         let url = self.database.url_at(&listen);

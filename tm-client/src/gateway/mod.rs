@@ -65,7 +65,7 @@ impl TransactionLayer {
     }
 
     /// Accepts that keys are kept only by the coordinator, which by default forgets them after 10
-    /// minutes. Without this, [safety level](crate::safety) 1 refuses a request that has a key.
+    /// minutes. Without this, the layer refuses a request that has a key.
     #[must_use]
     pub fn keys_without_database(self) -> Self {
         Self {

@@ -38,7 +38,7 @@ impl TransactionLayer {
                 Box::new(open),
             ));
         };
-        if crate::safety::is_on() && !self.accepts_forgetting {
+        if !self.accepts_forgetting {
             tracing::error!(
                 "refused a request with an Idempotency-Key, which the coordinator would forget \
                  within minutes; give the key to #[global_transaction], which stores it in a \

@@ -3,10 +3,7 @@
 
 use std::pin::Pin;
 
-use accede_link::{
-    context::{self, attempt::Attempt, part::Work},
-    safety::{self, Violation},
-};
+use accede_link::context::{self, Violation, attempt::Attempt, part::Work};
 use accede_proto::Xid;
 
 use super::Call;
@@ -69,11 +66,10 @@ async fn begin_or_join(call: &Call) -> Result<Entered, Error> {
     let (client, options, name) = (&call.client, &call.options, call.options.name());
     match (call.propagation, context::joinable()) {
         (Required, None) | (RequiresNew, _) => {
-            let mut transaction = match context::current_xid() {
+            let transaction = match context::current_xid() {
                 Some(suspended) => client.begin_within(options.clone(), suspended).await?,
                 None => client.begin(options.clone()).await?,
             };
-            transaction.awaits_undo = safety::is_on() || call.retries > 0;
             Ok(Entered::Own(Box::new(transaction)))
         }
         (Required | Supports | Mandatory, Some(caller)) => {

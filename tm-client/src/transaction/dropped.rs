@@ -40,7 +40,6 @@ impl GlobalTransaction {
             doom: DoomWatch::new(self.xid()),
             refused: Arc::clone(&self.refused),
             unanswered: Unanswered::Nothing,
-            awaits_undo: false,
             has_conflict: false,
             rolled_back: None,
         };

@@ -281,7 +281,7 @@ async fn the_transaction_reaches_the_next_service_with_its_deadline() {
     };
     let transaction = client.begin(options()).await.unwrap();
     let response = transaction.scope(async { call().await }).await.unwrap();
-    let body = axum::body::to_bytes(response.into_body(), 100)
+    let body = axum::body::to_bytes(axum::body::Body::new(response.into_body()), 100)
         .await
         .unwrap();
     assert_eq!(body, transaction.xid().to_string());

@@ -31,7 +31,7 @@ var codeOfStatus = map[int]codes.Code{
 
 func init() {
 	client.Transport = byScheme{client.Transport}
-	server := grpc.NewServer(grpc.UnaryInterceptor(accedegrpc.Server{LocalByDefault: !hasLevel}.Unary))
+	server := grpc.NewServer(grpc.UnaryInterceptor(accedegrpc.Server{}.Unary))
 	server.RegisterService(&grpc.ServiceDesc{
 		ServiceName: "scenarios.Steps",
 		Methods:     []grpc.MethodDesc{{MethodName: "Run", Handler: unary}},

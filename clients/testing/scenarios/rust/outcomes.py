@@ -21,7 +21,6 @@ from vocabulary import (
     catch,
     conflict_once,
     keyed,
-    lose,
     retry,
     saga,
     same,
@@ -69,11 +68,6 @@ def a_short_stream_cannot_write_either(world: World) -> None:
     assert not world.post("/stream?id=a&bytes=1000", xid).is_complete
     world.commit(xid)
     same(world.entries(), set())
-
-
-@instead_of("table: a message that has lost its context is refused")
-def a_message_that_has_lost_its_context_is_refused_by_the_database(world: World) -> None:
-    same(world.run(transaction(lose(["publish", "a"]))), ["25006"])
 
 
 @instead_of("table: an ordinary write does not make a rollback stuck")

@@ -12,7 +12,7 @@ from vocabulary import SCENARIOS
 from world import World
 
 from rust.outcomes import INSTEAD
-from rust.skipped import NEEDS_THE_LEVEL, SKIPPED
+from rust.skipped import SKIPPED
 from rust.stage import PACKAGE, RUST, RustWorld
 from rust.violations import VIOLATIONS
 
@@ -23,9 +23,8 @@ _FAILOVER = "table: a transaction and a hook outlast the leader"
 
 
 def alone(world: RustWorld) -> Scenarios:
-    skipped = SKIPPED.keys() | (set() if world.has_all_checks else NEEDS_THE_LEVEL)
-    print(f"{len(skipped)} of {len(SCENARIOS)} shared scenarios are skipped; see rust/skipped.py")
-    shared = _shared(world)
+    print(f"{len(SKIPPED)} of {len(SCENARIOS)} shared scenarios are skipped; see rust/skipped.py")
+    shared = _shared()
     violations: Scenarios = {
         name: partial(_play_violation, world, violation) for name, violation in VIOLATIONS.items()
     }
@@ -37,7 +36,7 @@ def alone(world: RustWorld) -> Scenarios:
 
 
 def with_package(world: RustWorld, has_grpc: bool) -> Scenarios:
-    calls, scenarios = _with_calls(_shared(world)), Scenarios()
+    calls, scenarios = _with_calls(_shared()), Scenarios()
     for over_grpc in (False, True) if has_grpc else (False,):
         for caller, callee, role in ((RUST, PACKAGE, "caller"), (PACKAGE, RUST, "callee")):
             suffix = f", with Rust as the {role} over {'gRPC' if over_grpc else 'HTTP'}"
@@ -49,15 +48,15 @@ def _play_violation(world: RustWorld, violation: Callable[[RustWorld], None], _:
     violation(world)
 
 
-def _shared(world: RustWorld) -> Scenarios:
-    if unknown := {*SKIPPED, *NEEDS_THE_LEVEL, *INSTEAD} - SCENARIOS.keys():
+def _shared() -> Scenarios:
+    if unknown := {*SKIPPED, *INSTEAD} - SCENARIOS.keys():
         sys.exit(f"rust/skipped.py or rust/outcomes.py names no scenario with {sorted(unknown)}")
     if both := SKIPPED.keys() & INSTEAD.keys():
         sys.exit(f"rust/outcomes.py replaces {sorted(both)}, which rust/skipped.py skips")
     return {
         name: INSTEAD.get(name, scenario)
         for name, scenario in SCENARIOS.items()
-        if name not in SKIPPED and (world.has_all_checks or name not in NEEDS_THE_LEVEL)
+        if name not in SKIPPED
     }
 
 

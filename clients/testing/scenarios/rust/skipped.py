@@ -52,24 +52,3 @@ _BY_REASON = {
 }
 
 SKIPPED = {name: reason for reason, names in _BY_REASON.items() for name in names}
-
-# These expect what only ACCEDE_SAFETY=1 promises. violations.py has the outcomes without it.
-NEEDS_THE_LEVEL = {
-    "table: the rows are restored when the error arrives",
-    "table: an open write inside a SELECT prevents the commit",
-    "table: a failed inner transaction prevents the commit",
-    "table: a lost response prevents the commit",
-    "table: a call that has lost its context cannot write",
-    "table: a short stream is held until it has written",
-    "table: a long stream cannot write and does not look complete",
-    "failed calls: a 5xx after a write rolls back beneath a retrying transport",
-    "failed calls: a 5xx after a write becomes 424 unless the coordinator knows",
-    "failed calls: a caught failure of a local commit prevents the global one",
-    "failed calls: retry does not repeat a call that may have written",
-    "failed calls: at the level retry does not repeat a committed write",
-    "actions: retry does not repeat an action",
-    "actions: an action in a called service follows the decision",
-    "actions: input or result beyond its limit rolls back",
-    "keys: a rollback frees the key",
-    "repeated calls: a failed attempt without a write may be repeated",
-}

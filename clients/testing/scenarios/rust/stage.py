@@ -16,8 +16,8 @@ RUST, PACKAGE = "rust", "service"
 class RustServers(Servers):
     """With a command, a package's service shares the database, through the proxy."""
 
-    def __init__(self, home: Path, exits: ExitStack, checks: str, program: str) -> None:
-        super().__init__(home, exits, "at", checks)
+    def __init__(self, home: Path, exits: ExitStack, program: str) -> None:
+        super().__init__(home, exits, "at")
         self._program = program
         self.urls = {RUST: f"http://127.0.0.1:{self._port()}"}
         self.closed_address = f"127.0.0.1:{self._port()}"
@@ -25,10 +25,6 @@ class RustServers(Servers):
     def start(self, command: Sequence[str], replicas: int) -> None:
         super().start(command, replicas)
         self.urls[PACKAGE] = self.service
-        self.restart_rust()
-
-    def restart_rust(self) -> None:
-        self._processes.stop(RUST)
         settings = {"DATABASE_URL": self._owner, "PROVIDER_URL": self.provider.url}
         self._start_service(RUST, self.urls[RUST], [self._program], settings)
 

@@ -1,8 +1,7 @@
-"""Violations roll back at the safety level. Without it they commit, and each kind warns once."""
+"""Mistakes that could commit half of a transaction, and so roll it back."""
 
 from __future__ import annotations
 
-import re
 import threading
 from collections.abc import Callable, Mapping
 from functools import partial
@@ -11,44 +10,26 @@ from processes import until
 from vocabulary import FAIL, REQUESTED, A, B, call, catch, conflict_once, local, same, transaction
 from world import Step
 
-from rust.stage import RUST, RustWorld
+from rust.stage import RustWorld
 
 Violation = Callable[[RustWorld], object]
 VIOLATIONS: dict[str, Callable[[RustWorld], None]] = {}
 
-_WARNING = re.compile(r" WARN .*; ([^;]*)\. Half of the transaction may commit")
 # Each kind of violation has its own advice, which begins with these words.
 _FAILED_CALL = "let the error through, or make the call"
 _FAILED_WRITE = "let the error through, or use a savepoint"
-_WRITES_TWICE, _PENDING, _LATE = "a repeated request", "await it first", "do it before"
+_WRITES_TWICE, _PENDING = "a repeated request", "await it first"
 
 _TAKE = ["add", "ann", -1]
 
 
-def violation(
-    *warnings: str, entries: str = "a", balance: int = 100, survivors: str = "", reason: str = ""
-) -> Callable[[Violation], None]:
-    """Without the level, `entries` and `balance` commit.
-
-    With it, `survivors` remain, and the rollback's reason has `reason`, or else the first warning.
-    """
+def violation(reason: str, survivors: str = "") -> Callable[[Violation], None]:
+    """The rollback's reason contains `reason`, and only the entries in `survivors` remain."""
 
     def check(play: Violation, world: RustWorld) -> None:
-        if world.has_all_checks:
-            play(world)
-            same(_outcome(world), ("ROLLED_BACK", set(survivors.split()), 100))
-            assert (reason or warnings[0]) in world.reason(), world.reason()
-            return
-        # A process that has met this kind of violation before would not log it.
-        world.servers.restart_rust()
-        start = len(world.servers.log(RUST))
-        for _ in range(2):
-            world.reset()
-            play(world)
-            same(_outcome(world), ("COMMITTED", set(entries.split()), balance))
-            logged = sorted(_WARNING.findall(world.servers.log(RUST)[start:]))
-            assert len(logged) == len(warnings), logged
-            assert all(map(str.startswith, logged, sorted(warnings))), logged
+        play(world)
+        same(_outcome(world), ("ROLLED_BACK", set(survivors.split()), 100))
+        assert reason in world.reason(), world.reason()
 
     def add(play: Violation) -> None:
         VIOLATIONS[f"violations: {play.__name__}".replace("_", " ")] = partial(check, play)
@@ -65,14 +46,14 @@ def _wait_for(world: RustWorld, work: Callable[[], object]) -> Step:
     return local(world.meanwhile(work))
 
 
-@violation(_WRITES_TWICE, balance=98)
+@violation(_WRITES_TWICE)
 def a_retry_beneath_the_strict_client_after_a_500(world: RustWorld) -> None:
     statuses = [200, 500]
     fail_once = local(call(world.peer.route(lambda headers, body: statuses.pop())))
     world.run(transaction(A, catch(["call_with_hidden_retry", world.own_url, [_TAKE, fail_once]])))
 
 
-@violation(_WRITES_TWICE, balance=98)
+@violation(_WRITES_TWICE)
 def a_retry_beneath_the_strict_client_after_a_timeout(world: RustWorld) -> None:
     is_first, has_ended = threading.Lock(), threading.Event()
     hang_once = _wait_for(world, lambda: is_first.acquire(blocking=False) and has_ended.wait())
@@ -91,12 +72,12 @@ def a_grpc_callee_that_is_down(world: RustWorld) -> None:
     world.run(transaction(A, catch(call(f"grpc://{world.servers.closed_address}", B))))
 
 
-@violation("let the error through, or use propagation", entries="a b")
+@violation("let the error through, or use propagation")
 def a_caught_failure_of_an_inner_function(world: RustWorld) -> None:
     world.run(transaction(A, catch(transaction(B, FAIL))))
 
 
-@violation(_PENDING, _LATE)
+@violation(_PENDING)
 def a_task_that_is_not_awaited(world: RustWorld) -> None:
     is_decided, has_ended = threading.Event(), threading.Event()
     task = [_wait_for(world, is_decided.wait), catch(B), _wait_for(world, has_ended.set)]
@@ -110,8 +91,8 @@ def a_local_transaction_that_is_open_at_the_commit(world: RustWorld) -> None:
     world.run(transaction(A, ["pending", "b"]))
 
 
-# The level refuses the write, and the function returns that error.
-@violation("begin the global transaction first", entries="a b", reason="returned an error")
+# The write is refused, and the function returns that error.
+@violation("returned an error")
 def a_local_transaction_that_began_before_the_global_one(world: RustWorld) -> None:
     def pay(headers: Mapping[str, str], body: bytes) -> int:
         return world.call(headers["x-accede-xid"], B).status
@@ -142,18 +123,18 @@ def a_conflict_that_is_not_retried(world: RustWorld) -> None:
     world.run(transaction(A, catch(conflict_once(world))))
 
 
-@violation("validate before you write", entries="a b")
+@violation("validate before you write")
 def a_write_before_an_allowed_404(world: RustWorld) -> None:
     world.run(transaction(A, call(world.own_url, B, ["respond", 404])))
 
 
 # `local` stands for a pool that requires no transaction. Nothing can undo that write.
-@violation("add or upgrade Accede's layer", entries="a b", survivors="b")
+@violation("add or upgrade Accede's layer", survivors="b")
 def a_callee_without_a_layer(world: RustWorld) -> None:
     world.run(transaction(A, call(f"{world.own_url}/without-layer", local(B))))
 
 
-def _only_the_level_notices_a_forgotten_commit(world: RustWorld) -> None:
+def _a_forgotten_commit(world: RustWorld) -> None:
     write, miss = "INSERT INTO entry VALUES ('b')", "DELETE FROM entry WHERE id = 'nobody'"
     cases: list[tuple[list[Step], bool]] = [
         ([["abandon", [write]]], True),
@@ -166,7 +147,7 @@ def _only_the_level_notices_a_forgotten_commit(world: RustWorld) -> None:
     for steps, is_refused in cases:
         world.reset()
         result = world.run(transaction(A, *steps))
-        same((steps, result), (steps, [REQUESTED] if is_refused and world.has_level else []))
+        same((steps, result), (steps, [REQUESTED] if is_refused else []))
 
 
-VIOLATIONS["violations: a forgotten commit"] = _only_the_level_notices_a_forgotten_commit
+VIOLATIONS["violations: a forgotten commit"] = _a_forgotten_commit

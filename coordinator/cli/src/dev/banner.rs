@@ -74,9 +74,6 @@ impl Banner<'_> {
                     .to_owned(),
             );
         }
-        if !self.urls.is_empty() && !accede_link::safety::is_on() {
-            lines.push("The proxy lacks the safety level; start this with ACCEDE_SAFETY=1.".into());
-        }
         lines.push("\nIn another terminal:".to_owned());
         if address.port() != DEFAULT_PORT {
             lines.push(format!("  export ACCEDE_COORDINATOR=http://{address}"));

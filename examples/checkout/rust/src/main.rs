@@ -119,7 +119,6 @@ async fn main() -> Result<()> {
     });
     let charge = Provider::charge_tcc(&provider);
     let agent = RmAgent::builder("checkout")
-        .safety(1)
         .coordinator(&coordinator)
         .postgres("checkout-db", &env::var("DATABASE_URL")?)
         .tcc_unfenced(&charge)

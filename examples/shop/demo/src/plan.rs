@@ -205,10 +205,7 @@ impl Plan {
                 command.env_remove(name);
             }
         }
-        // The services in Rust choose the level in their code.
         if self.has_proxies() {
-            let level = std::env::var_os("ACCEDE_SAFETY").unwrap_or_else(|| "1".into());
-            command.env("ACCEDE_SAFETY", level);
             command.env("ACCEDE_COORDINATOR", self.coordinators());
         }
         Process::start(Start {

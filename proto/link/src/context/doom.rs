@@ -113,11 +113,6 @@ pub(super) fn is_doomed(xid: Xid) -> bool {
     WATCHED.lock().get(&xid).is_some_and(|it| it.doom.is_some())
 }
 
-/// Whether a task of this process has begun the transaction or is serving a request for it.
-pub(crate) fn is_open_here(xid: Xid) -> bool {
-    WATCHED.lock().contains_key(&xid)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -134,9 +129,7 @@ mod tests {
         let second = DoomWatch::new(xid);
         drop(first);
         assert_eq!(second.reason().as_deref(), Some("too late"));
-        assert!(is_open_here(xid));
         drop(second);
-        assert!(!is_open_here(xid));
         assert_eq!(DoomWatch::new(xid).reason(), None);
     }
 

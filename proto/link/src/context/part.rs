@@ -22,8 +22,7 @@ use std::{
 use accede_proto::Xid;
 use parking_lot::Mutex;
 
-use super::{TransactionContext, attempt, doom::is_doomed};
-use crate::safety::{self, Violation};
+use super::{TransactionContext, Violation, attempt, doom::is_doomed};
 
 static OPEN: Mutex<BTreeMap<u64, State>> = Mutex::new(BTreeMap::new());
 
@@ -112,7 +111,6 @@ impl Part {
             state.written = state.written.max(Written::Maybe);
         }
         Summary {
-            xid: self.0.xid,
             written: state.written,
             is_retryable: state.is_retryable,
             violations: state.violations,
@@ -129,7 +127,6 @@ impl Drop for Part {
 /// What was reported to a part.
 #[derive(Debug)]
 pub struct Summary {
-    xid: Xid,
     /// Whether the part has written.
     pub written: Written,
     is_retryable: bool,
@@ -137,11 +134,11 @@ pub struct Summary {
 }
 
 impl Summary {
-    /// Returns why the part must not count as a success, at this process's safety level.
+    /// Returns why the part must not count as a success.
     #[must_use]
     pub fn refusal(&self) -> Option<String> {
-        let mut violations = self.violations.iter();
-        violations.find_map(|(violation, what)| violation.refusal(self.xid, what))
+        let (violation, what) = self.violations.first()?;
+        Some(violation.reason(what))
     }
 
     /// Whether the part has neither a write nor a violation.
@@ -235,19 +232,15 @@ impl TransactionContext {
             return Ok(work);
         }
         let what = format!("{what} began after this code's part in the transaction had ended");
-        Violation::LateWork
-            .refusal(self.xid, &what)
-            .map_or(Ok(work), Err)
+        Err(Violation::LateWork.reason(&what))
     }
 
     /// A context that was made from a bare XID may write for any request of that transaction, none of
     /// which may then be repeated.
     fn mark_all_as_maybe_written(&self) {
-        if safety::is_on() {
-            let mut open = OPEN.lock();
-            for state in open.values_mut().filter(|it| it.xid == Some(self.xid)) {
-                state.written = state.written.max(Written::Maybe);
-            }
+        let mut open = OPEN.lock();
+        for state in open.values_mut().filter(|it| it.xid == Some(self.xid)) {
+            state.written = state.written.max(Written::Maybe);
         }
     }
 

@@ -9,19 +9,17 @@ use super::{
     CALL_HEADER, JOINED_HEADER, ROLLBACK_ONLY_HEADER, WRITTEN_HEADER, headers, once,
     refusal::{Refusal, needs_transaction},
 };
-use crate::{
-    context::{
-        self, DoomWatch, Local, Scoped, TransactionContext, doom_transaction,
-        part::{Part, Summary, Written},
-        rollback, scope, span, sync_scope,
-    },
-    safety::{self, Violation},
+use crate::context::{
+    self, DoomWatch, Local, Scoped, TransactionContext, Violation, doom_transaction,
+    part::{Part, Summary, Written},
+    rollback, scope, span, sync_scope,
+    unmarked::{self, LostRequest},
 };
 
 /// What a server does with a request that has no XID.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum WithoutXid {
-    /// Runs it outside any transaction, and at safety level 1 as ordinary work.
+    /// Runs it as ordinary work, except on a pool that was told to require a transaction.
     #[default]
     Outside,
     /// Runs it inside [`local`](crate::context::local).
@@ -88,6 +86,7 @@ pub struct Admitted {
     /// The context in which the handler and its response body run.
     pub context: Option<TransactionContext>,
     joined: Option<Joined>,
+    _lost: Option<LostRequest>,
 }
 
 #[derive(Debug)]
@@ -116,6 +115,7 @@ impl Admitted {
         headers: &HeaderMap,
         without_xid: WithoutXid,
     ) -> Result<Self, Refusal> {
+        unmarked::note_request();
         let is_strict = without_xid == WithoutXid::Refuse;
         let context = match headers::read(headers) {
             Ok(None) if is_strict && needs_transaction(method, headers) => Err(Refusal::Outside),
@@ -124,15 +124,17 @@ impl Admitted {
         let context =
             context.inspect_err(|refusal| tracing::warn!(%refusal, "refused a request"))?;
         let Some(context) = context else {
-            let context = match without_xid {
-                _ if headers::has_lost_context(headers) => None,
-                WithoutXid::Outside => context::by_level(),
-                WithoutXid::Local => Some(TransactionContext::outside(None, Local::Chosen)),
-                WithoutXid::Refuse => None,
+            let is_lost = headers::has_lost_context(headers);
+            let local = match without_xid {
+                _ if is_lost => Local::Lost,
+                WithoutXid::Outside => Local::Implied,
+                WithoutXid::Local => Local::Chosen,
+                WithoutXid::Refuse => Local::No,
             };
             return Ok(Self {
-                context,
+                context: Some(TransactionContext::outside(None, local)),
                 joined: None,
+                _lost: (is_lost && needs_transaction(method, headers)).then(LostRequest::begin),
             });
         };
         let (name, call_id) = (format!("{method} {path}"), headers::read_call(headers)?);
@@ -159,6 +161,7 @@ impl Admitted {
                 call_id,
                 attempt,
             }),
+            _lost: None,
         })
     }
 
@@ -210,13 +213,10 @@ impl Admitted {
         };
         let (xid, summary) = (joined.part.context().xid(), joined.close());
         let is_final = joined.roll_back_if_written(&summary, ending) && ending == Ending::Failure;
-        // Without the level, a violation that the caller sees as an error deserves no warning.
-        let checks_violations = ending == Ending::Success || safety::is_on();
-        let violation = || checks_violations.then(|| summary.refusal()).flatten();
         let reason = joined
             .watch
             .reason()
-            .or_else(|| violation().map(Into::into));
+            .or_else(|| summary.refusal().map(Into::into));
 
         let mut headers = vec![(JOINED_HEADER, xid.to_string())];
         headers.extend(joined.call_id.map(|id| (CALL_HEADER, id)));
@@ -229,8 +229,7 @@ impl Admitted {
         if summary.is_retryable() {
             headers.push((headers::RETRYABLE_HEADER, "1".to_owned()));
         }
-        // A caller with all checks would roll back on this header, so it needs the level.
-        if safety::is_on() && summary.written != Written::Maybe {
+        if summary.written != Written::Maybe {
             let written = u8::from(summary.written == Written::Yes);
             headers.push((WRITTEN_HEADER, written.to_string()));
         }
@@ -260,8 +259,7 @@ impl Joined {
         let summary = self.part.close();
         self.enclosing
             .inspect(|outer| outer.note_written(summary.written));
-        // Only the level keeps a request from writing after its response.
-        let has_no_effect = safety::is_on() && summary.is_clean() && self.watch.reason().is_none();
+        let has_no_effect = summary.is_clean() && self.watch.reason().is_none();
         if let Some(attempt) = self.attempt.as_ref().filter(|_| has_no_effect) {
             once::release(attempt.clone());
         }
@@ -286,7 +284,7 @@ impl Joined {
             _ => return false,
         };
         let xid = self.part.context().xid();
-        let reason = violation.refusal(xid, &format!("{} {how}", self.name));
-        reason.map(|reason| rollback::start(xid, reason)).is_some()
+        rollback::start(xid, violation.reason(&format!("{} {how}", self.name)));
+        true
     }
 }

@@ -7,14 +7,12 @@ use http::{HeaderMap, Method, StatusCode};
 use super::{
     CALL_HEADER, JOINED_HEADER, ROLLBACK_ONLY_HEADER, WRITTEN_HEADER,
     headers::{self, has_value},
+    lost,
     refusal::needs_transaction,
 };
-use crate::{
-    context::{
-        TransactionContext, attempt, doom_transaction, in_scope, joinable,
-        part::{Work, Written},
-    },
-    safety::{self, Violation},
+use crate::context::{
+    TransactionContext, Violation, attempt, doom_transaction, joinable, may_be_lost,
+    part::{Work, Written},
 };
 
 /// How a client treats the error that a call has returned.
@@ -22,26 +20,8 @@ use crate::{
 pub(super) enum OnError {
     /// It rolls the transaction back.
     Doom,
-    /// It is a violation, if the transaction goes on.
-    Violation,
     /// It is a normal response.
     Allow,
-}
-
-/// Adds the headers for the task's context to a request, and returns its transaction.
-pub(super) fn add_headers(method: &Method, headers: &mut HeaderMap) -> Option<TransactionContext> {
-    if let Some(context) = joinable() {
-        headers::write_context(headers, context);
-        if needs_transaction(method, headers) {
-            headers::write_call(headers);
-        }
-        return Some(context);
-    }
-    if in_scope().is_none() && safety::is_on() {
-        headers::write_lost_context(headers);
-    }
-    attempt::note(|attempt| attempt.has_effect |= needs_transaction(method, headers));
-    None
 }
 
 /// A call inside a transaction. Dropping it without a response is a violation, because nobody knows
@@ -67,13 +47,24 @@ impl Call {
         path: &str,
         headers: &mut HeaderMap,
     ) -> Result<Option<Self>, String> {
-        let Some(context) = add_headers(method, headers) else {
-            return Ok(None);
-        };
         let (name, may_write) = (
             format!("{method} {path}"),
             needs_transaction(method, headers),
         );
+        let Some(context) = joinable() else {
+            if may_be_lost() {
+                headers::write_lost_context(headers);
+                if may_write {
+                    lost::warn(&name);
+                }
+            }
+            attempt::note(|attempt| attempt.has_effect |= may_write);
+            return Ok(None);
+        };
+        headers::write_context(headers, context);
+        if may_write {
+            headers::write_call(headers);
+        }
         let what = format!("the call {name}");
         let work = match may_write {
             true => context.begin_work(what)?,
@@ -115,7 +106,7 @@ impl Call {
         let has_failed = status.is_client_error() || status.is_server_error();
         match headers::grpc_code(marks).filter(|code| *code != tonic::Code::Ok) {
             Some(code) if !has_failed => {
-                self.end(Some((format!("{code:?}"), OnError::Violation)), marks)
+                self.end(Some((format!("{code:?}"), OnError::Doom)), marks)
             }
             _ => self.end(has_failed.then_some((status, on_error)), marks),
         }
@@ -128,9 +119,8 @@ impl Call {
         context.note_written(match error {
             _ if has_written => Written::Yes,
             _ if !self.may_write || has_value(marks, WRITTEN_HEADER, "0") => Written::No,
-            // Without the level, services do not say, and each read by gRPC would earn a warning.
-            None if safety::is_on() => Written::Yes,
-            _ => Written::Maybe,
+            None => Written::Yes,
+            Some(_) => Written::Maybe,
         });
         if marks.contains_key(headers::RETRYABLE_HEADER) {
             context.note_retryable_call();
@@ -151,11 +141,7 @@ impl Call {
             );
         }
         let is_allowed = on_error == OnError::Allow && !marks.contains_key(ROLLBACK_ONLY_HEADER);
-        if on_error == OnError::Violation {
-            if self.may_write || safety::is_on() {
-                context.note_violation(Violation::FailedCall, format!("{name} returned {status}"));
-            }
-        } else if !is_allowed {
+        if !is_allowed {
             doom_transaction(context.xid(), format_args!("{name} returned {status}"));
         } else if has_written {
             let what = format!("{name} wrote, and then returned {status}");

@@ -6,10 +6,7 @@ use accede_proto::{ParseXidError, XID_HEADER, XID_HEADER_SEATA, Xid};
 use http::{HeaderMap, HeaderName, HeaderValue};
 use tonic::{Code, Status};
 
-use crate::{
-    context::{TransactionContext, part::Written},
-    safety,
-};
+use crate::context::{TransactionContext, part::Written};
 
 /// The header that carries the time left before the transaction's deadline, in milliseconds.
 pub const DEADLINE_HEADER: &str = "x-accede-deadline-ms";
@@ -89,8 +86,8 @@ pub enum InvalidHeader {
 /// Writes the headers for `context`, replacing any conflicting values. Does nothing without a
 /// context or inside a saga step, which cannot be joined.
 ///
-/// Use this for clients that cannot use a layer from this module. Call it for each request, because at
-/// [safety level](crate::safety) 1, a second request with the same headers counts as a repeat.
+/// Use this for clients that cannot use a layer from this module. Call it for each request, because a
+/// second request with the same headers counts as a repeat.
 pub fn write(headers: &mut HeaderMap, context: Option<TransactionContext>) {
     if let Some(context) = context.filter(|context| !context.is_step() && context.is_inside()) {
         // Nothing reports the response to this call.
@@ -100,12 +97,10 @@ pub fn write(headers: &mut HeaderMap, context: Option<TransactionContext>) {
     }
 }
 
-/// Gives a call its id, at the safety level.
+/// Gives a call its id.
 pub(super) fn write_call(headers: &mut HeaderMap) {
-    if safety::is_on() {
-        let id = HeaderValue::try_from(format!("{:016x}", rand::random::<u64>()));
-        headers.insert(CALL, id.expect("hex digits are legal in a header"));
-    }
+    let id = HeaderValue::try_from(format!("{:016x}", rand::random::<u64>()));
+    headers.insert(CALL, id.expect("hex digits are legal in a header"));
 }
 
 /// The id that the application sees in place of its caller's. It is the hash FNV-1a, because the

@@ -28,13 +28,12 @@ use crate::context::Scoped;
 /// response is replaced with an error: gRPC `ABORTED`, or HTTP 424, which keeps the handler's body
 /// if that has a content type.
 ///
-/// A call from a service at the safety level runs only once. For that, the layer asks the coordinator
-/// before it polls the handler, through any client or agent of the process, or else at
-/// `ACCEDE_COORDINATOR`.
+/// A call that may write runs only once. For that, the layer asks the coordinator before it polls the
+/// handler, through any client or agent of the process, or else at `ACCEDE_COORDINATOR`.
 ///
-/// At [safety level](crate::safety) 1, a request that has written and then fails rolls its
-/// transaction back. A request without a transaction runs as behind [`LocalIncomingXidLayer`], except
-/// on a pool that was told to require a transaction.
+/// A request that has written and then fails rolls its transaction back. A request without a
+/// transaction runs as behind [`LocalIncomingXidLayer`], except on a pool that was told to require a
+/// transaction.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct IncomingXidLayer;
 

@@ -1,28 +1,27 @@
 //! Propagates a transaction between services in HTTP headers.
 //!
-//! [`OutgoingXidLayer`] adds the current transaction's headers to each request of a tonic channel
-//! or any other tower HTTP client. [`IncomingXidLayer`] reads them in a tonic server or an axum
-//! router, and runs the handler and its streaming response body in that transaction. With the
-//! `reqwest` feature, `OutgoingXidMiddleware` adds the headers for reqwest clients.
+//! A client's middleware adds the current transaction's headers to each request, and rolls the
+//! transaction back if the call fails. A server's middleware reads them, and runs the handler and its
+//! streaming response body in that transaction.
 //!
 //! | header | meaning |
 //! |---|---|
 //! | `x-accede-xid` | the XID, as 16 hex digits |
 //! | `tx_xid` | Seata's name for the same header; read but never written |
 //! | `x-accede-deadline-ms` | milliseconds until the coordinator rolls back, counted from when the request was sent |
-//! | `x-accede-call` | at [safety level](crate::safety) 1, a random id by which a repeated call is noticed |
+//! | `x-accede-call` | a random id by which a repeated call is noticed |
 //!
 //! A request without these headers is not in a transaction. A request with invalid headers is
 //! refused (gRPC `INVALID_ARGUMENT`, HTTP 400), because running it outside its transaction would
 //! make its writes permanent even if the transaction rolls back.
 //!
-//! | for | basic | strict (recommended) |
-//! |---|---|---|
-//! | servers | [`IncomingXidLayer`] | [`StrictIncomingXidLayer`]: refuses requests without a transaction |
-//! | actix-web servers | in the crate `accede-actix-web` | the same |
-//! | tonic clients | [`OutgoingXid`] | [`StrictGrpcXid`]: an error status causes a rollback |
-//! | other tower clients | [`OutgoingXidLayer`] | [`StrictOutgoingXidLayer`]: an error status causes a rollback |
-//! | reqwest | `OutgoingXidMiddleware` | `StrictOutgoingXidMiddleware`: an error status causes a rollback |
+//! | for | use |
+//! |---|---|
+//! | tonic and axum servers | [`IncomingXidLayer`], or [`StrictIncomingXidLayer`] to refuse requests without a transaction |
+//! | actix-web servers | the crate `accede-actix-web` |
+//! | tonic clients | [`StrictGrpcXid`] |
+//! | other tower clients | [`StrictOutgoingXidLayer`] |
+//! | reqwest | `StrictOutgoingXidMiddleware`, with the feature `reqwest` |
 //!
 //! Any caller that can send these headers can join a transaction, so use the layer only on services
 //! that are reachable solely by your own services.
@@ -34,7 +33,6 @@ mod headers;
 mod incoming;
 mod lost;
 mod once;
-mod outgoing;
 mod refusal;
 #[cfg(feature = "reqwest")]
 mod reqwest_client;
@@ -50,11 +48,10 @@ pub use headers::{
 pub use incoming::{
     IncomingFuture, IncomingXid, IncomingXidLayer, LocalIncomingXidLayer, StrictIncomingXidLayer,
 };
-pub use outgoing::{OutgoingXid, OutgoingXidLayer};
 pub(crate) use refusal::plain_response;
 #[cfg(feature = "reqwest")]
-pub use reqwest_client::{OutgoingXidMiddleware, StrictOutgoingXidMiddleware};
-pub use strict_grpc::StrictGrpcXid;
+pub use reqwest_client::StrictOutgoingXidMiddleware;
+pub use strict_grpc::{OutgoingXid, OutgoingXidLayer, StrictGrpcXid};
 pub use strict_outgoing::{StrictOutgoingFuture, StrictOutgoingXid, StrictOutgoingXidLayer};
 #[doc(hidden)]
 pub use {

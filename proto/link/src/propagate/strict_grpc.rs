@@ -11,17 +11,19 @@ use futures_util::future::BoxFuture;
 use http::{HeaderMap, Request, Response};
 use http_body::Frame;
 use tonic::{Code, Status, body::Body};
+use tower_layer::Layer;
 use tower_service::Service;
 
 use super::{
     call::{Call, OnError},
-    headers, lost,
+    headers,
+    refusal::is_grpc,
 };
 
 type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
 /// Wraps a tonic channel. It propagates the current transaction, and a call that fails rolls the
-/// transaction back, regardless of what the calling function returns. Recommended.
+/// transaction back, regardless of what the calling function returns.
 ///
 /// ```
 /// use accede_link::propagate::StrictGrpcXid;
@@ -37,6 +39,22 @@ type BoxError = Box<dyn std::error::Error + Send + Sync>;
 pub struct StrictGrpcXid<S> {
     inner: S,
     allowed: Arc<[Code]>,
+}
+
+/// Another name for [`StrictGrpcXid`], which judges a request that is not gRPC by its HTTP status.
+pub type OutgoingXid<S> = StrictGrpcXid<S>;
+
+/// Wraps a client in [`StrictGrpcXid`]. Make it the outermost layer: a buffer around it would call it
+/// from a separate task, which has no transaction.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct OutgoingXidLayer;
+
+impl<S> Layer<S> for OutgoingXidLayer {
+    type Service = StrictGrpcXid<S>;
+
+    fn layer(&self, inner: S) -> Self::Service {
+        StrictGrpcXid::new(inner)
+    }
 }
 
 impl<S> StrictGrpcXid<S> {
@@ -69,7 +87,7 @@ where
 
     fn call(&mut self, request: Request<In>) -> Self::Future {
         let (mut head, body) = request.into_parts();
-        lost::warn_outside_any_scope(&head.method, head.uri.path(), &head.headers);
+        let is_grpc = is_grpc(&head.headers);
         let mut call = match Call::begin(&head.method, head.uri.path(), &mut head.headers) {
             Ok(call) => call,
             Err(reason) => return Box::pin(async { Ok(Status::aborted(reason).into_http()) }),
@@ -80,6 +98,9 @@ where
             let response = response
                 .await
                 .inspect_err(|_| call.take().map_or((), Call::fail))?;
+            if let Some(call) = call.take_if(|_| !is_grpc) {
+                call.end_with_status(response.status(), OnError::Doom, response.headers());
+            }
             if call.is_none() {
                 return Ok(response.map(Body::new));
             }

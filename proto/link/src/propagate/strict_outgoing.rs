@@ -12,22 +12,18 @@ use pin_project_lite::pin_project;
 use tower_layer::Layer;
 use tower_service::Service;
 
-use super::{
-    OutgoingXid,
-    call::{Call, OnError},
-    lost,
-};
+use super::call::{Call, OnError};
 
-/// Like [`OutgoingXidLayer`](super::OutgoingXidLayer), but a 4xx or 5xx response rolls the
-/// transaction back, regardless of what the calling function returns.
+/// Propagates the current transaction with every request. A 4xx or 5xx response rolls the transaction
+/// back, regardless of what the calling function returns.
 ///
 /// The commit then fails with a reason that names the call. Use this layer for HTTP clients, which
 /// return `Ok` even if the service refused the request, and [`StrictGrpcXid`](super::StrictGrpcXid)
 /// for gRPC. Wrap a call that is allowed to fail in [`suspend`](crate::context::suspend), and
 /// [allow](Self::allow) any status that you expect.
 ///
-/// The layer also logs a warning, once per path, for mutating requests from tasks that lost their
-/// transaction or never had one.
+/// Make it the outermost layer: a buffer around it would call it from a separate task, which has no
+/// transaction.
 ///
 /// ```
 /// use accede_link::propagate::StrictOutgoingXidLayer;
@@ -60,7 +56,7 @@ impl<S> Layer<S> for StrictOutgoingXidLayer {
 
     fn layer(&self, inner: S) -> Self::Service {
         StrictOutgoingXid {
-            inner: OutgoingXid::new(inner),
+            inner,
             rule: self.rule.clone(),
         }
     }
@@ -69,7 +65,7 @@ impl<S> Layer<S> for StrictOutgoingXidLayer {
 /// A client that checks the status of each response. Created by [`StrictOutgoingXidLayer`].
 #[derive(Clone, Debug)]
 pub struct StrictOutgoingXid<S> {
-    inner: OutgoingXid<S>,
+    inner: S,
     rule: Rule,
 }
 
@@ -86,9 +82,7 @@ where
     }
 
     fn call(&mut self, request: Request<ReqBody>) -> Self::Future {
-        self.inner.warn_if_lost(&request);
         let (mut head, body) = request.into_parts();
-        lost::warn_outside_any_scope(&head.method, head.uri.path(), &head.headers);
         // This layer has no error of its own for a late call. The call keeps its XID, so that it
         // cannot outlast a rollback.
         let call = Call::begin(&head.method, head.uri.path(), &mut head.headers);
@@ -96,7 +90,7 @@ where
             .inspect_err(|reason| tracing::warn!(reason))
             .unwrap_or_default();
         StrictOutgoingFuture {
-            answer: self.inner.inner.call(Request::from_parts(head, body)),
+            answer: self.inner.call(Request::from_parts(head, body)),
             call,
             rule: self.rule.clone(),
         }

@@ -1,87 +1,63 @@
-//! Tests the warning for calls that lost their transaction through `tokio::spawn`.
+//! Tests what a call says, and logs, when its task may have lost its transaction.
 
 use std::convert::Infallible;
 
 use accede_link::{
-    context::{DoomWatch, scope, spawn_in_transaction, suspend},
-    propagate::{OutgoingXid, StrictOutgoingXidLayer},
+    context::{carry, job, local, scope, spawn_in_transaction, suspend},
+    propagate::{CONTEXT_HEADER, IncomingXidLayer, StrictOutgoingXidLayer},
 };
 use accede_proto::Xid;
-use http::Request;
-use tower::{Layer, Service, ServiceExt};
+use axum::{Router, body::Body, routing::get};
+use http::{Method, Request, Response};
+use tower::{Layer, ServiceExt};
 
 use super::log;
 
-fn client()
--> impl Service<Request<()>, Response = http::Response<()>, Error = Infallible, Future: Send>
-+ Clone
-+ Send
-+ 'static {
-    tower::service_fn(|_: Request<()>| async { Ok(http::Response::new(())) })
-}
-
-async fn post(client: impl Service<Request<()>, Error = Infallible>, path: &str) {
-    let request = Request::post(path).body(()).unwrap();
-    client.oneshot(request).await.map(drop).unwrap();
+/// Makes a call, and returns whether it says that its context is lost.
+async fn says_lost(method: Method, path: &'static str) -> bool {
+    let echo = tower::service_fn(|request: Request<()>| {
+        let is_lost = request.headers().contains_key(CONTEXT_HEADER);
+        std::future::ready(Ok::<_, Infallible>(Response::new(is_lost)))
+    });
+    let request = Request::builder().method(method).uri(path).body(());
+    let client = StrictOutgoingXidLayer::default().layer(echo);
+    client.oneshot(request.unwrap()).await.unwrap().into_body()
 }
 
 #[tokio::test]
-async fn client_cloned_in_a_transaction_warns_when_a_spawned_task_loses_it() {
+async fn only_a_call_without_any_context_says_that_it_is_lost() {
     log::listen();
-    let xid = Xid::from_u64(0x1057).unwrap();
-    let open = DoomWatch::new(xid);
-    let outside = OutgoingXid::new(client());
-    let kept = scope(Some(xid.into()), async {
-        let clone = || outside.clone();
-        // These calls keep the transaction or leave it on purpose, so they must not cause a
-        // warning.
-        let inside = clone();
-        post(clone(), "/lost/inside").await;
-        suspend(post(inside.clone(), "/lost/suspended")).await;
-        let task = spawn_in_transaction(post(inside.clone(), "/lost/kept"));
-        task.unwrap().await.unwrap();
-        let on_purpose = suspend(post(inside.clone(), "/lost/on-purpose"));
-        tokio::spawn(on_purpose).await.unwrap();
-        // These calls lose the transaction through `tokio::spawn`.
+    let post = |path| says_lost(Method::POST, path);
+    scope(Some(Xid::from_u64(0x1057).unwrap().into()), async {
+        assert!(!post("/lost/inside").await);
+        assert!(!suspend(post("/lost/suspended")).await);
+        let kept = spawn_in_transaction(post("/lost/kept")).unwrap();
+        assert!(!kept.await.unwrap());
         for _ in 0..2 {
-            let stock = clone();
-            tokio::spawn(async move { post(stock.clone(), "/lost/spawned").await })
-                .await
-                .unwrap();
+            assert!(tokio::spawn(post("/lost/spawned")).await.unwrap());
         }
-        inside
     })
     .await;
-    // There is no warning for the same task after it has left the transaction, or for a task that
-    // outlives the transaction.
-    post(kept.clone(), "/lost/after").await;
-    drop(open);
-    tokio::spawn(post(kept, "/lost/outlived")).await.unwrap();
+    assert!(!job(post("/lost/job")).await);
+    assert!(carry(says_lost(Method::GET, "/lost/read")).await);
     let lines = log::lines("/lost/");
     assert_eq!(lines.len(), 1, "{lines:#?}");
-    for part in ["WARN", "/lost/spawned", "spawn_in_transaction", "1057"] {
+    for part in ["WARN", "POST /lost/spawned", "spawn_in_transaction"] {
         assert!(lines[0].contains(part), "{}", lines[0]);
     }
 }
 
 #[tokio::test]
-async fn strict_client_warns_about_writes_from_tasks_without_a_transaction_context() {
-    log::listen();
-    let strict = StrictOutgoingXidLayer::default().layer(client());
-    let xid = Xid::from_u64(0x1058).unwrap();
-    scope(Some(xid.into()), async {
-        let shop = std::sync::Arc::new(strict.clone());
-        post(strict.clone(), "/strict/inside").await;
-        // The client is cloned only inside the new task, so it has no record of the transaction.
-        tokio::spawn(async move { post((*shop).clone(), "/strict/spawned").await })
-            .await
-            .unwrap();
-    })
-    .await;
-    suspend(post(strict.clone(), "/strict/on-purpose")).await;
-    let read = Request::get("/strict/read").body(()).unwrap();
-    strict.oneshot(read).await.unwrap();
-    let lines = log::lines("/strict/");
-    assert_eq!(lines.len(), 1, "{lines:#?}");
-    assert!(lines[0].contains("POST /strict/spawned"), "{}", lines[0]);
+async fn request_of_a_caller_that_has_lost_its_xid_passes_that_on() {
+    let call = || says_lost(Method::GET, "/onward");
+    let handler = move || async move {
+        let said = [call().await, job(call()).await, local(call()).await];
+        assert_eq!(said, [true, true, false]);
+    };
+    let app = Router::new()
+        .route("/", get(handler))
+        .layer(IncomingXidLayer);
+    let request = Request::get("/").header(CONTEXT_HEADER, "none");
+    let response = app.oneshot(request.body(Body::empty()).unwrap()).await;
+    assert_eq!(response.unwrap().status(), 200);
 }

@@ -11,8 +11,8 @@ mod strict;
 use std::{net::SocketAddr, pin::Pin};
 
 use accede_link::{
-    context::{TransactionContext, current, current_xid, scope, suspend},
-    propagate::{IncomingXidLayer, OutgoingXid, OutgoingXidLayer},
+    context::{DoomWatch, TransactionContext, current, current_xid, scope, suspend},
+    propagate::{CALL_HEADER, IncomingXidLayer, OutgoingXid, OutgoingXidLayer},
 };
 use accede_proto::{
     Xid,
@@ -30,7 +30,7 @@ use tonic::{
     Code, Request, Response, Status, Streaming,
     transport::{Channel, Server},
 };
-use tower::{Layer, Service, ServiceBuilder, ServiceExt};
+use tower::{Layer, ServiceBuilder, ServiceExt, util::MapRequest};
 
 /// A service that responds with the XID of the transaction in which its handler runs.
 struct Mirror;
@@ -118,6 +118,16 @@ async fn tonic_mirror() -> Channel {
     connect(address).await
 }
 
+type Edit<B> = fn(http::Request<B>) -> http::Request<B>;
+
+/// Removes the id of each call, for which the server would ask a coordinator.
+fn without_call_ids<S, B>(client: S) -> MapRequest<S, Edit<B>> {
+    MapRequest::new(client, |mut request| {
+        request.headers_mut().remove(CALL_HEADER);
+        request
+    })
+}
+
 fn xid() -> Xid {
     "000c1f40a2e00001".parse().unwrap()
 }
@@ -125,7 +135,7 @@ fn xid() -> Xid {
 #[tokio::test]
 async fn xid_and_deadline_propagate_from_tonic_to_tonic() {
     let channel = tonic_mirror().await;
-    let mut client = TransactionsClient::new(OutgoingXid::new(channel));
+    let mut client = TransactionsClient::new(OutgoingXid::new(without_call_ids(channel)));
     let outside = client.get_outcome(GetOutcomeRequest::default()).await;
     assert_eq!(outside.unwrap().into_inner().xid, 0);
 
@@ -153,7 +163,7 @@ async fn xid_and_deadline_propagate_from_tonic_to_tonic() {
 async fn streaming_response_is_produced_inside_the_transaction() {
     let channel = ServiceBuilder::new()
         .layer(OutgoingXidLayer)
-        .service(tonic_mirror().await);
+        .service(without_call_ids(tonic_mirror().await));
     let mut client = TransactionsClient::new(channel);
     let call = client.session(futures_util::stream::empty());
     let mut events = scope(Some(xid().into()), call).await.unwrap().into_inner();
@@ -217,18 +227,27 @@ async fn axum_layer_reads_valid_xid_headers_and_refuses_invalid_ones() {
 }
 
 #[tokio::test]
-async fn outgoing_layer_adds_the_xid_header_on_any_tower_client() {
-    let answer = tower::service_fn(|request: http::Request<()>| async move {
-        let header = request.headers().get("x-accede-xid").cloned();
-        Ok::<_, std::convert::Infallible>(header)
-    });
-    let mut client = OutgoingXidLayer.layer(answer);
-    assert_eq!(client.call(http::Request::new(())).await, Ok(None));
-    let inside = scope(Some(xid().into()), async {
-        client.call(http::Request::new(())).await
-    });
-    let header = inside.await.unwrap().expect("the header is set");
-    assert_eq!(header, xid().to_string());
+async fn outgoing_layer_rolls_back_after_a_failed_http_or_grpc_call() {
+    let [of_http, of_grpc] = [0x59_0001, 0x59_0002].map(|bits| Xid::from_u64(bits).unwrap());
+    let watch = DoomWatch::new(of_http);
+    for (path, reason) in [
+        ("/", None),
+        ("/gone", Some("GET /gone returned 404 Not Found")),
+    ] {
+        let request = http::Request::get(path).body(axum::body::Body::empty());
+        let call = OutgoingXidLayer
+            .layer(axum_mirror())
+            .oneshot(request.unwrap());
+        scope(Some(of_http.into()), call).await.unwrap();
+        assert_eq!(watch.reason().as_deref(), reason);
+    }
+
+    let watch = DoomWatch::new(of_grpc);
+    let channel = OutgoingXidLayer.layer(without_call_ids(tonic_mirror().await));
+    let mut client = TransactionsClient::new(channel);
+    let call = client.commit(CommitRequest::default());
+    scope(Some(of_grpc.into()), call).await.unwrap_err();
+    assert!(watch.reason().unwrap().ends_with("returned Unimplemented"));
 }
 
 #[cfg(feature = "reqwest")]
@@ -237,7 +256,7 @@ async fn xid_propagates_from_reqwest_to_axum() {
     let (listener, address) = listen().await;
     tokio::spawn(async move { axum::serve(listener, axum_mirror()).await });
     let client = reqwest_middleware::ClientBuilder::new(reqwest::Client::new())
-        .with(accede_link::propagate::OutgoingXidMiddleware)
+        .with(accede_link::propagate::StrictOutgoingXidMiddleware::default())
         .build();
     let url = format!("http://{address}/");
     let ask = async || {

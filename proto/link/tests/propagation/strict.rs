@@ -26,7 +26,7 @@ use tokio_stream::wrappers::TcpListenerStream;
 use tonic::{Code, transport::Server};
 use tower::{Layer, Service, ServiceExt};
 
-use super::{Mirror, connect, listen};
+use super::{Mirror, connect, listen, without_call_ids};
 
 /// Each test uses its own XIDs, because rollback-only marks are shared by the whole process.
 fn xid(number: u64) -> Xid {
@@ -36,9 +36,11 @@ fn xid(number: u64) -> Xid {
 async fn ask(app: &Router, method: Method, path: &str) -> (StatusCode, String) {
     let request = Request::builder().method(method).uri(path);
     let request = request.body(Body::empty()).unwrap();
-    let response = OutgoingXid::new(app.clone()).oneshot(request).await;
+    let response = OutgoingXid::new(without_call_ids(app.clone()))
+        .oneshot(request)
+        .await;
     let (head, body) = response.unwrap().into_parts();
-    let body = axum::body::to_bytes(body, 4096).await.unwrap();
+    let body = axum::body::to_bytes(Body::new(body), 4096).await.unwrap();
     (head.status, String::from_utf8(body.to_vec()).unwrap())
 }
 
@@ -77,7 +79,8 @@ async fn strict_tonic_service_refuses_calls_without_a_transaction() {
             .add_service(IncomingXid::strict(TransactionsServer::new(Mirror)))
             .serve_with_incoming(TcpListenerStream::new(listener)),
     );
-    let mut client = TransactionsClient::new(OutgoingXid::new(connect(address).await));
+    let mut client =
+        TransactionsClient::new(OutgoingXid::new(without_call_ids(connect(address).await)));
     let mut ask = async || client.get_outcome(GetOutcomeRequest::default()).await;
     let status = ask().await.unwrap_err();
     assert_eq!(status.code(), Code::FailedPrecondition);
@@ -133,7 +136,9 @@ async fn rollback_only_mark_reaches_the_caller_even_with_an_allowed_status() {
         .layer(IncomingXidLayer);
     let request = Request::post("/").body(Body::empty()).unwrap();
     let response = scope(Some(xid(20).into()), async {
-        OutgoingXid::new(app).oneshot(request).await
+        OutgoingXid::new(without_call_ids(app))
+            .oneshot(request)
+            .await
     });
     let headers = response.await.unwrap().into_parts().0.headers;
 
@@ -254,7 +259,8 @@ async fn tonic_service_responds_with_aborted_if_the_transaction_is_rollback_only
             .add_service(TransactionsServer::new(Mirror))
             .serve_with_incoming(TcpListenerStream::new(listener)),
     );
-    let mut client = TransactionsClient::new(OutgoingXid::new(connect(address).await));
+    let mut client =
+        TransactionsClient::new(OutgoingXid::new(without_call_ids(connect(address).await)));
     let call = client.get_outcome(GetOutcomeRequest::default());
     let status = scope(Some(xid(5).into()), call).await.unwrap_err();
     assert_eq!(status.code(), Code::Aborted);
@@ -268,9 +274,7 @@ async fn strict_reqwest_middleware_marks_rollback_only_on_an_unchecked_error_sta
 
     let (listener, address) = listen().await;
     let refuse = || async { (StatusCode::CONFLICT, "not enough money") };
-    let app = Router::new()
-        .route("/charge", post(refuse))
-        .layer(StrictIncomingXidLayer);
+    let app = Router::new().route("/charge", post(refuse));
     tokio::spawn(async move { axum::serve(listener, app).await });
     let client = |strict| {
         reqwest_middleware::ClientBuilder::new(reqwest::Client::new())

@@ -162,16 +162,15 @@ impl<DB: Dialect> AtPoolBuilder<DB> {
         self
     }
 
-    /// Refuses writes outside a global transaction with [`Error::WriteOutsideTransaction`], which
-    /// lists the usual causes.
+    /// Refuses every write that is neither in a global transaction nor marked, with
+    /// [`Error::WriteOutsideTransaction`].
+    ///
+    /// By default, a request without an XID may write, and so may any code until the process has had
+    /// an XID. With this, they need [`local`](crate::local), so a caller whose client lacks the
+    /// middleware is noticed.
     ///
     /// Reads run as usual. The database decides what counts as a write: MariaDB includes
     /// `SELECT … FOR UPDATE`, and SQLite includes changes to temporary tables.
-    ///
-    /// Recommended for every service whose writes belong to global transactions. Without it, a
-    /// route or an HTTP client that lacks its middleware, or a task that lost its context, writes
-    /// permanently even if the global transaction rolls back. To write outside a global transaction
-    /// on purpose, use [`AtPool::begin_plain`], [`AtPool::begin_checked`] or [`AtPool::plain`].
     pub fn require_transaction(mut self) -> Self {
         self.pool_settings.requires_transaction = true;
         self

@@ -40,8 +40,9 @@ impl<DB: Dialect> AtPool<DB> {
         let steps = match kind {
             Kind::Plain => self.run_in_own_transaction(statement, kind).await?,
             Kind::ReadOnly => {
+                let sql = statement.sql.clone();
                 let run = self.run_in_own_transaction(statement, kind).await;
-                run.map_err(|error| self.explain_refused_write(error, true))?
+                run.map_err(|error| self.explain_refused_write(error, sql.as_str(), true))?
             }
             Kind::Ordinary | Kind::Checked(_) | Kind::Branch(_) => {
                 self.run_with_retries(&statement, kind).await?

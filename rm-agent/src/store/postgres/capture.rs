@@ -163,7 +163,12 @@ impl AtConnection {
         &mut self,
         statement: &str,
     ) -> Result<PgCopyIn<&mut PgConnection>, sqlx::Error> {
-        self.raw().await?.copy_in_raw(statement).await
+        let unmarked = self.only_reads().then(|| self.pool.clone());
+        let copy = self.raw().await?.copy_in_raw(statement).await;
+        copy.map_err(|error| match unmarked {
+            Some(pool) => pool.explain_refused_write(error, statement, false),
+            None => error,
+        })
     }
 
     /// Switches the capture on again, because a rollback to an earlier savepoint switches it off.

@@ -1,4 +1,4 @@
-//! Read-only work outside global transactions, for pools that require one for writes.
+//! Read-only work, for tasks that have neither an XID nor a mark.
 //!
 //! SQLite enforces this itself: with `query_only`, it rejects every write. Separate connections are
 //! used, so the setting never has to be reset.
@@ -21,6 +21,7 @@ pub(super) const READ_ONLY: i32 = 8;
 impl AtPool {
     /// Runs a single statement on a read-only connection.
     pub(super) fn read(&self, statement: Statement) -> BoxStream<'_, Result<Step, sqlx::Error>> {
+        let sql = statement.sql.clone();
         let steps = TryAsyncStream::new(move |steps| async move {
             let mut pooled = self.acquire_for(Kind::ReadOnly).await?;
             pooled.get().execute(QUERY_ONLY).await?;
@@ -30,7 +31,8 @@ impl AtPool {
             }
             Ok(())
         });
-        let steps = steps.map_err(|error| self.explain_refused_write(error, true));
+        let steps =
+            steps.map_err(move |error| self.explain_refused_write(error, sql.as_str(), true));
         steps.boxed()
     }
 }

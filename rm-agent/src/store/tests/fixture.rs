@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use accede_link::context::{TransactionContext, scope};
+use accede_link::context::{TransactionContext, scope, unmarked};
 use accede_proto::{Xid, XidParts};
 use futures_util::future::BoxFuture;
 use sqlx::{AssertSqlSafe, Database, Executor, Pool, Row as _};
@@ -126,6 +126,8 @@ impl<DB: TestDatabase> Fixture<DB> {
             .connect(registrar.clone())
             .await
             .expect("the database is prepared");
+        // The tests share a process, so none may rely on its never having had an XID.
+        unmarked::note_xid();
         Self {
             url,
             pool,

@@ -62,9 +62,12 @@ impl<DB: OwnTables> AtConnection<DB> {
     /// deferred to share the COMMIT's round trip. It is not deferred inside a savepoint, whose
     /// rollback must also discard a failure of the write.
     async fn write_message_non_branch(&mut self, row: NewRow<'_>) -> Result<(), sqlx::Error> {
+        if self.only_reads() {
+            return Err(self.pool.refuse_write(Some("accede_outbox".to_owned())));
+        }
         self.begin_non_branch().await?;
         let is_small = self.deferred.len() + row.message.body.len() <= DEFERRED_MESSAGE_BYTES;
-        if is_small && self.savepoints.is_empty() && !self.only_reads() {
+        if is_small && self.savepoints.is_empty() {
             let was_clean = self.pooled.begin_call().await?;
             let statement = DB::defer_message(&self.pool, &mut self.pooled, row.message).await;
             self.pooled.end_call(was_clean);

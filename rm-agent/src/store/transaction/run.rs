@@ -115,7 +115,7 @@ impl<DB: Dialect> AtConnection<DB> {
     ) -> Result<Steps<'_, DB>, sqlx::Error> {
         self.write_deferred().await?;
         self.begin_non_branch().await?;
-        let only_reads = self.only_reads();
+        let unmarked = self.only_reads().then(|| statement.sql.clone());
         let Self {
             pool,
             pooled,
@@ -124,10 +124,9 @@ impl<DB: Dialect> AtConnection<DB> {
         } = self;
         let steps = pooled.fetch_many(statement).map_err(move |error| {
             *retryable = is_retryable(&error);
-            if only_reads {
-                pool.explain_refused_write(error, false)
-            } else {
-                error
+            match &unmarked {
+                Some(sql) => pool.explain_refused_write(error, sql.as_str(), false),
+                None => error,
             }
         });
         Ok(steps.boxed())

@@ -2,17 +2,15 @@
 //! transaction does not commit without some of them, and `retry` knows what it may repeat.
 //!
 //! The [rule for lost writes](accede_proto::lost_writes) gives the verdict. A failure is a
-//! violation, and so is a canceled write. A deliberate rollback is one only at the safety level.
+//! violation, and so are a canceled write and a deliberate rollback.
 
 use std::sync::Arc;
 
-use accede_link::{
-    context::{
-        self, TransactionContext,
-        attempt::{self, Conflict},
-        part::{Work, Written},
-    },
-    safety::{self, Violation},
+use accede_link::context::{
+    self, TransactionContext, Violation,
+    attempt::{self, Conflict},
+    part::{Work, Written},
+    unmarked,
 };
 use accede_proto::{
     Xid,
@@ -48,6 +46,8 @@ struct State {
     began_in: Option<Xid>,
     /// One of its writes was refused, because it belongs to a global transaction that began later.
     is_spoiled: bool,
+    /// It may write only because the process has never had an XID.
+    is_excused: bool,
     /// It has one statement, which commits by itself.
     is_single: bool,
     /// Present from the first statement that writes or locks.
@@ -78,7 +78,7 @@ impl State {
         let (Some(context), Some(verdict)) = (self.context, verdict) else {
             return;
         };
-        let is_checked = safety::is_on() && !self.is_single && !self.may_discard;
+        let is_checked = !self.is_single && !self.may_discard;
         match verdict {
             _ if verdict.is_deliberate() && !is_checked => {}
             Verdict::DiscardedAfterMiss => context.note_discard(),
@@ -188,6 +188,7 @@ impl Writes {
             context,
             began_in: context::waiting_xid(),
             is_spoiled: false,
+            is_excused: matches!(kind, Kind::Ordinary) && unmarked::is_excused(),
             is_single,
             work: None,
             has_statement: false,
@@ -214,8 +215,8 @@ impl Writes {
             .map_or(Ok(()), Err)
     }
 
-    /// Precedes a write. At the safety level, it must not go into a local transaction that is older than
-    /// the task's global one, because that could commit although the global one rolls back.
+    /// Precedes a write. It must not go into a local transaction that is older than the task's global
+    /// one, because that could commit although the global one rolls back.
     ///
     /// # Errors
     /// If it would. The local transaction can then only roll back.
@@ -226,8 +227,8 @@ impl Writes {
                 return false;
             };
             other.note_violation(Violation::OlderLocalTransaction, OLDER.to_owned());
-            state.is_spoiled |= safety::is_on();
-            safety::is_on()
+            state.is_spoiled = true;
+            true
         });
         match is_refused {
             true => Err(Error::Statement {
@@ -253,6 +254,9 @@ impl Writes {
         if may_write {
             self.begin_work()?;
             self.check_age()?;
+            if self.update(|state| state.is_excused) {
+                unmarked::note_excused_write();
+            }
         } else {
             attempt::note(|attempt| attempt.has_read = true);
         }

@@ -20,7 +20,7 @@ use crate::{
         dialect::Concurrent,
         phase_two::finish::BranchKey,
         pool::{AtPool, replaceable::Replaceable},
-        transaction::{AtTransaction, retry},
+        transaction::{AtTransaction, retry, writes::Writes},
     },
 };
 
@@ -159,11 +159,7 @@ impl<DB: Concurrent> XaPool<DB> {
     /// acquired in time. [`Error::Configuration`] in a [`global_lock`](crate::global_lock) scope
     /// outside a global transaction, because XA does not know which rows to check.
     pub async fn begin(&self) -> Result<XaTransaction<DB>, sqlx::Error> {
-        match self.at.kind() {
-            // The database keeps an XA branch's locks, so an ordinary write needs no check.
-            Kind::Ordinary => self.begin_as(Kind::Plain).await,
-            kind => self.begin_as(kind).await,
-        }
+        self.begin_as(self.at.kind()).await
     }
 
     /// Begins a branch of the global transaction `xid`, regardless of the current task's
@@ -212,10 +208,13 @@ impl<DB: Concurrent> XaPool<DB> {
     }
 
     async fn begin_as(&self, kind: Kind) -> Result<XaTransaction<DB>, sqlx::Error> {
-        match kind {
-            Kind::Plain | Kind::ReadOnly => {}
-            Kind::Branch(_) => Box::pin(self.ready()).await?,
-            Kind::Ordinary | Kind::Checked(_) => {
+        let writes = Writes::of_transaction(kind);
+        let kind = match kind {
+            // The database keeps an XA branch's locks, so an ordinary write needs no check.
+            Kind::Plain | Kind::Ordinary => Kind::Plain,
+            Kind::ReadOnly => kind,
+            Kind::Branch(_) => Box::pin(self.ready()).await.map(|()| kind)?,
+            Kind::Checked(_) => {
                 return Err(Error::Configuration(
                     "an XA pool cannot check row locks, which a global_lock scope requires: \
                      use the AT pool there"
@@ -223,9 +222,9 @@ impl<DB: Concurrent> XaPool<DB> {
                 )
                 .into());
             }
-        }
+        };
         let pooled = Box::pin(self.at.acquire_for(kind)).await?;
-        let connection = XaConnection::new(self.at.clone(), pooled, kind);
+        let connection = XaConnection::new(self.at.clone(), pooled, kind, writes);
         Ok(XaTransaction(Box::new(connection)))
     }
 

@@ -128,7 +128,12 @@ impl<DB: Concurrent> Drop for XaConnection<DB> {
 }
 
 impl<DB: Concurrent> XaConnection<DB> {
-    pub(super) fn new(at: AtPool<DB>, pooled: PooledConnection<DB>, kind: Kind) -> Self {
+    pub(super) fn new(
+        at: AtPool<DB>,
+        pooled: PooledConnection<DB>,
+        kind: Kind,
+        writes: Reported,
+    ) -> Self {
         let branch = Branch::new(kind, &at, Ending::Prepared);
         Self {
             at,
@@ -138,7 +143,7 @@ impl<DB: Concurrent> XaConnection<DB> {
             has_written: false,
             retryable: false,
             only_reads: matches!(kind, Kind::ReadOnly),
-            writes: Reported::of_transaction(kind),
+            writes,
         }
     }
 
@@ -258,13 +263,15 @@ impl<DB: Concurrent> XaConnection<DB> {
             State::Broken(reason) => return Err(self.mark_broken(&reason)),
         }
         self.has_written |= seen.writes == Writes::Yes;
-        let strict = self.only_reads.then(|| self.at.clone());
+        let strict = self
+            .only_reads
+            .then(|| (self.at.clone(), statement.sql.clone()));
         let backend = self.branch.as_ref().and_then(|branch| branch.backend);
         let watch = Watch::new(&self.at, self.xid(), backend);
         let steps = self.follow(watch, statement, seen, recovers);
         Ok(match strict {
-            Some(at) => steps
-                .map_err(move |error| at.explain_refused_write(error, false))
+            Some((at, sql)) => steps
+                .map_err(move |error| at.explain_refused_write(error, sql.as_str(), false))
                 .boxed(),
             None => steps,
         })

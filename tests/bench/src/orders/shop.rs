@@ -20,7 +20,7 @@ use super::{
     way::{Decider, Way},
     workload::SERVICES,
 };
-use crate::child::{AT_SAFETY_LEVEL, Running};
+use crate::child::Running;
 
 pub(super) struct Shop {
     pub(super) way: Way,
@@ -93,8 +93,7 @@ impl Shop {
                     &decider,
                     reaches,
                 ];
-                let argv = AT_SAFETY_LEVEL.into_iter().chain(argv);
-                start(name, port, argv.map(str::to_owned).collect())
+                start(name, port, argv.map(str::to_owned).to_vec())
             };
             let mut processes = Vec::new();
             for ((name, port), database) in SERVICES.into_iter().zip(ports).zip(&databases) {
@@ -155,8 +154,7 @@ async fn start_proxy(
         "proxy {url} {mode} --coordinator {coordinator} --listen 127.0.0.1:{port} --lock-wait {}s",
         LOCK_WAIT.as_secs()
     );
-    let mut argv = AT_SAFETY_LEVEL.map(str::to_owned).to_vec();
-    argv.push(accede.display().to_string());
+    let mut argv = vec![accede.display().to_string()];
     argv.extend(flags.split(' ').map(str::to_owned));
     url.set_host(Some("127.0.0.1"))?;
     url.set_port(Some(port))

@@ -1,5 +1,5 @@
-//! Tests four mistakes in HTTP code that break atomicity, and the strict forms that catch them,
-//! with a real daemon and databases. `docs/guides/propagation.md` shows code from this file.
+//! Tests four mistakes in HTTP code that could break atomicity, with a real daemon and databases.
+//! `docs/guides/propagation.md` shows code from this file.
 
 use std::{net::SocketAddr, path::Path, time::Duration};
 
@@ -13,7 +13,7 @@ use accede_tests::{
 };
 use accede_tm_client::{
     CommitError, Outcome, TransactionClient, Xid, current_xid, global_transaction,
-    propagate::OutgoingXidMiddleware, propagate::StrictOutgoingXidMiddleware,
+    propagate::StrictOutgoingXidMiddleware,
 };
 use axum::{
     Json, Router,
@@ -60,12 +60,6 @@ fn strict_app() -> Router<AtPool> {
         .route("/left", get(left)) // reads come from outside, too
         .route("/take", post(take))
         .layer(StrictIncomingXidLayer)
-}
-
-fn client() -> ClientWithMiddleware {
-    ClientBuilder::new(reqwest::Client::new())
-        .with(OutgoingXidMiddleware)
-        .build()
 }
 
 fn strict_client() -> ClientWithMiddleware {
@@ -151,13 +145,13 @@ struct Front {
 
 impl Front {
     async fn start(coordinator: &str, folder: &Path, strict: bool) -> anyhow::Result<Self> {
-        let (http, [rooms, wallet]) = match strict {
-            true => (strict_client(), ["strict-rooms", "strict-wallet"]),
-            false => (client(), ["rooms", "wallet"]),
+        let [rooms, wallet] = match strict {
+            true => ["strict-rooms", "strict-wallet"],
+            false => ["rooms", "wallet"],
         };
         Ok(Self {
             transactions: TransactionClient::connect(coordinator).await?,
-            http,
+            http: strict_client(),
             rooms: Service::start(rooms, coordinator, folder, strict).await?,
             wallet: Service::start(wallet, coordinator, folder, strict).await?,
         })
@@ -213,7 +207,7 @@ const MISTAKES: [Mistake; 4] = [
 ];
 
 #[tokio::test(flavor = "multi_thread")]
-async fn strict_layers_catch_mistakes_that_the_lenient_ones_miss() -> anyhow::Result<()> {
+async fn mistakes_roll_back_but_an_unhooked_client_needs_a_strict_route() -> anyhow::Result<()> {
     let folder = tempfile::tempdir()?;
     let daemon = Daemon::start(&folder.path().join("data"), free_port()).await?;
     for strict in [true, false] {
@@ -222,9 +216,9 @@ async fn strict_layers_catch_mistakes_that_the_lenient_ones_miss() -> anyhow::Re
             let [rooms, money] = front.left().await?;
             let expected = match mistake {
                 _ if strict => [rooms, money],
-                Mistake::None => [rooms, money],
-                Mistake::StatusIgnored => [rooms - 1, money],
-                _ => [rooms, money - 10],
+                // Only a strict route can tell this caller from one that has no transaction.
+                Mistake::ClientWithoutLayer => [rooms, money - 10],
+                _ => [rooms, money],
             };
             let mut xid = None;
             let ended = trip(&front, mistake, &mut xid).await;
@@ -235,7 +229,7 @@ async fn strict_layers_catch_mistakes_that_the_lenient_ones_miss() -> anyhow::Re
             let what = format!("{expected:?} are left after {mistake:?}, strict: {strict}");
             let as_expected = async || (front.left().await.ok()? == expected).then_some(());
             eventually(&what, SOON, as_expected).await?;
-            check(mistake, strict, &ended, &outcome);
+            check(mistake, &ended, &outcome);
         }
         front.stop().await;
     }
@@ -243,7 +237,7 @@ async fn strict_layers_catch_mistakes_that_the_lenient_ones_miss() -> anyhow::Re
 }
 
 /// Checks the result that the front end gets, and the rollback reason that an operator sees.
-fn check(mistake: Mistake, strict: bool, ended: &Result<(), TripError>, outcome: &Outcome) {
+fn check(mistake: Mistake, ended: &Result<(), TripError>, outcome: &Outcome) {
     let why = match outcome {
         Outcome::RolledBack(back) => back.detail.as_str(),
         _ => "",
@@ -251,14 +245,12 @@ fn check(mistake: Mistake, strict: bool, ended: &Result<(), TripError>, outcome:
     if mistake != Mistake::StatusIgnored {
         assert!(matches!(ended, Err(TripError::Off(_))), "{ended:?}");
         assert_eq!(why, "the trip is off: the weather is bad");
-    } else if strict {
+    } else {
         let Err(TripError::Transaction(accede_tm_client::Error::Commit(error))) = ended else {
             panic!("{ended:?}");
         };
         assert!(matches!(error, CommitError::Doomed { .. }), "{error}");
         assert_eq!(why, "POST /take returned 409 Conflict");
-    } else {
-        assert!(ended.is_ok() && matches!(outcome, Outcome::Committed(_)));
     }
 }
 

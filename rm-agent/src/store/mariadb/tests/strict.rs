@@ -31,6 +31,9 @@ const WRITES: &[&str] = &[
     "CREATE TABLE more (id INT)",
     "ALTER TABLE stock ADD COLUMN more INT",
     "DROP TABLE notes",
+    "TRUNCATE notes",
+    "ALTER TABLE stock DROP COLUMN count",
+    "RENAME TABLE stock TO gone",
     "LOCK TABLES stock WRITE",
 ];
 
@@ -59,7 +62,7 @@ async fn strict() -> Fixture {
 fn is_refused(error: &sqlx::Error) -> bool {
     matches!(
         Error::from_sqlx(error),
-        Some(Error::WriteOutsideTransaction { resource }) if &**resource == "test-db"
+        Some(Error::WriteOutsideTransaction { resource, .. }) if &**resource == "test-db"
     )
 }
 

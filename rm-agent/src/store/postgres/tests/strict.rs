@@ -4,7 +4,10 @@ use futures_util::TryStreamExt as _;
 use sqlx::{AssertSqlSafe, Execute, Executor, Postgres};
 
 use super::{Fixture, inside, xid};
-use crate::{Error, global_lock};
+use crate::{
+    Error, global_lock,
+    message::{Message, Publish as _},
+};
 
 const STOCK: &str = "
 CREATE TABLE stock (product bigint PRIMARY KEY, count bigint NOT NULL);
@@ -13,6 +16,7 @@ CREATE TABLE heap (note text);
 CREATE SEQUENCE numbers;
 CREATE FUNCTION take() RETURNS bigint LANGUAGE sql AS
   'UPDATE stock SET count = count - 1 WHERE product = 1 RETURNING count';
+CREATE FUNCTION wipe() RETURNS void LANGUAGE sql AS 'TRUNCATE stock';
 CREATE FUNCTION look() RETURNS bigint LANGUAGE sql AS 'SELECT count FROM stock WHERE product = 1';";
 
 const TAKE: &str = "UPDATE stock SET count = count - 1 WHERE product = 1";
@@ -25,6 +29,10 @@ const WRITES: &[&str] = &[
     "WITH gone AS (DELETE FROM stock RETURNING 1) SELECT * FROM gone",
     "SELECT take()",
     "TRUNCATE stock",
+    "DROP TABLE stock",
+    "ALTER TABLE stock DROP COLUMN count",
+    "SELECT wipe()",
+    "DO $$ BEGIN TRUNCATE stock; END $$",
     "CREATE TABLE more ()",
     "SELECT * FROM stock FOR UPDATE",
 ];
@@ -44,7 +52,7 @@ async fn strict() -> Fixture {
 
 fn is_refused(error: &sqlx::Error, sql: &str) {
     let own = Error::from_sqlx(error);
-    let is_named = matches!(own, Some(Error::WriteOutsideTransaction { resource }) if **resource == *"test-db");
+    let is_named = matches!(own, Some(Error::WriteOutsideTransaction { resource, .. }) if **resource == *"test-db");
     assert!(is_named, "{sql}: {error}");
     assert!(!crate::is_retryable(error), "{sql}");
 }
@@ -62,7 +70,11 @@ async fn writes_on_pool_are_refused_outside_global_transaction() {
     let f = strict().await;
     let before = f.dump("stock").await;
     // A write in a multi-statement text, and a command that cannot run in a transaction.
-    let texts = ["SELECT 1; DELETE FROM stock", "VACUUM stock"];
+    let texts = [
+        "SELECT 1; DELETE FROM stock",
+        "CREATE TEMP TABLE fresh (); TRUNCATE stock",
+        "VACUUM stock",
+    ];
     for &sql in WRITES.iter().chain(&texts) {
         let error = run(&f.pool, sqlx::raw_sql(sql)).await.expect_err(sql);
         is_refused(&error, sql);
@@ -121,6 +133,31 @@ async fn local_transactions_are_read_only_outside_global_transaction() {
     assert_eq!(f.dump("stock").await, before);
     // The connections have not been left read-only.
     f.execute(TAKE).await;
+}
+
+#[tokio::test]
+async fn refusal_names_the_table_and_the_remedy() {
+    let f = strict().await;
+    let message = || Message::json("stock.taken", &1).expect("a message");
+    let mut tx = f.pool.begin().await.expect("begins");
+    let mut xa = f.pool.xa().begin().await.expect("begins");
+    let refused = [
+        ("stock", run(&f.pool, "TRUNCATE stock").await.err()),
+        ("accede_outbox", tx.publish(message()).await.err()),
+        ("accede_outbox", xa.publish(message()).await.err()),
+        ("heap", tx.copy_in_raw("COPY heap FROM STDIN").await.err()),
+    ];
+    for (table, error) in refused {
+        let error = error.expect(table);
+        is_refused(&error, table);
+        for words in [
+            format!("the table {table} in test-db").as_str(),
+            "`carry`",
+            "`job`",
+        ] {
+            assert!(error.to_string().contains(words), "{error}");
+        }
+    }
 }
 
 #[tokio::test]

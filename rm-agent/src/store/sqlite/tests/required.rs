@@ -42,7 +42,7 @@ async fn run<'e>(executor: impl sqlx::SqliteExecutor<'e>, sql: &'static str) -> 
 
 fn assert_refused<T: std::fmt::Debug>(result: sqlx::Result<T>, sql: &str) {
     let error = result.expect_err(sql);
-    let Some(Error::WriteOutsideTransaction { resource }) = Error::from_sqlx(&error) else {
+    let Some(Error::WriteOutsideTransaction { resource, .. }) = Error::from_sqlx(&error) else {
         panic!("{sql}: {error:?}");
     };
     assert_eq!(&**resource, "test-db");
@@ -106,11 +106,4 @@ async fn query_only_is_restored_after_being_switched_off() {
     drop(tx);
     let mut tx = f.pool.begin().await.expect("begin");
     assert_refused(run(&mut tx, TAKE).await, TAKE);
-}
-
-#[tokio::test]
-async fn default_pool_allows_writes_outside_global_transaction() {
-    let f = Fixture::new(STOCK).await;
-    assert_eq!(run(&f.pool, TAKE).await.expect("plain"), 1);
-    assert_eq!(f.registrar.take_events(), []);
 }

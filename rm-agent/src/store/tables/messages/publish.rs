@@ -4,6 +4,7 @@ use futures_util::future::BoxFuture;
 use sqlx::{MySqlConnection, PgConnection, SqliteConnection};
 
 use super::outbox::{self, NewRow};
+use crate::error::Error;
 use crate::message::{Message, MessageId, Publish};
 use crate::store::{
     dialect::{Concurrent, Driver as _},
@@ -65,7 +66,10 @@ impl<DB: Concurrent + OwnTables> Publish for XaConnection<DB> {
         sqlx::raw_sql(sqlx::AssertSqlSafe(insert))
             .execute(&mut *self)
             .await
-            .map_err(outbox::explain::<DB>)?;
+            .map_err(|error| match Error::from_sqlx(&error) {
+                Some(Error::WriteOutsideTransaction { .. }) => error,
+                _ => outbox::explain::<DB>(error),
+            })?;
         self.at.written().notify_one();
         Ok(message.id)
     }

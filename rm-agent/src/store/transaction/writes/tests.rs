@@ -1,6 +1,6 @@
 //! Replays the table of events that the library shares with the proxy.
 
-use std::{error::Error as StdError, process::Command};
+use std::error::Error as StdError;
 
 use accede_link::context::part::Part;
 use sqlx::error::{DatabaseError, ErrorKind};
@@ -89,23 +89,8 @@ async fn verdict(run: impl FnOnce(&Writes)) -> &'static str {
     }
 }
 
-/// The level belongs to the process, so the test runs again in a process of its own.
-fn run_at_the_level() {
-    let thread = std::thread::current();
-    let output = Command::new(std::env::current_exe().expect("a test knows its file"))
-        .args(["--exact", thread.name().expect("a test names its thread")])
-        .env("ACCEDE_SAFETY", "1")
-        .output()
-        .expect("the test starts");
-    let printed = String::from_utf8_lossy(&output.stdout);
-    assert!(printed.contains("1 passed"), "{output:?}");
-}
-
 #[tokio::test]
 async fn lost_writes_get_the_verdicts_of_the_shared_table() {
-    if !safety::is_on() {
-        return run_at_the_level();
-    }
     let is_case = |line: &&str| !line.is_empty() && !line.starts_with('#');
     for line in TABLE.lines().filter(is_case) {
         let columns: Vec<_> = line.split('|').map(str::trim).collect();
@@ -117,9 +102,6 @@ async fn lost_writes_get_the_verdicts_of_the_shared_table() {
 
 #[tokio::test]
 async fn duplicate_after_the_rows_of_the_first_write_is_no_lost_write() {
-    if !safety::is_on() {
-        return run_at_the_level();
-    }
     let found = verdict(|writes| {
         let mut running = writes.clone().statement(true).expect("it is in time");
         running.end(None);

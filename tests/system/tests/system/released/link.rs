@@ -12,7 +12,7 @@ use accede_tm_client::{
     Xid, context,
     propagate::{
         DEADLINE_HEADER, IncomingXid, IncomingXidLayer, InvalidHeader, OutgoingXid,
-        OutgoingXidLayer, OutgoingXidMiddleware, XID_HEADER, XID_HEADER_SEATA, read, write,
+        OutgoingXidLayer, XID_HEADER, XID_HEADER_SEATA, read, write,
     },
 };
 use axum::{Router, http::HeaderMap, routing::get};
@@ -46,11 +46,8 @@ fn server() -> Router {
         .layer(of_agent::IncomingXidLayer)
 }
 
-fn clients(channel: tonic::transport::Channel) -> reqwest_middleware::ClientWithMiddleware {
+fn clients(channel: tonic::transport::Channel) {
     let _: IncomingXid<Router> = IncomingXid::new(server());
     let _: OutgoingXid<tonic::transport::Channel> = OutgoingXid::new(channel);
     let _: OutgoingXidLayer = OutgoingXidLayer;
-    reqwest_middleware::ClientBuilder::new(reqwest::Client::new())
-        .with(OutgoingXidMiddleware)
-        .build()
 }
