@@ -6,7 +6,7 @@ use accede_rm_agent::{
     RmAgent, RmAgentBuilder, mariadb, postgres, schema, sqlite,
     sqlx::{ConnectOptions as _, Database, MySql, Pool, Postgres, Sqlite},
 };
-use accede_tm_client::{GlobalTransaction, Options, TransactionClient};
+use accede_tm_client::{GlobalTransaction, Options, TransactionClient, context::test_body};
 
 use crate::{BoxError, LocalCoordinator};
 
@@ -48,6 +48,8 @@ databases! {
 }
 
 /// A [`LocalCoordinator`], an agent and a client, for the database that `#[sqlx::test]` has created.
+///
+/// The test's body then writes like a request without an XID.
 ///
 /// ```no_run
 /// # use accede_rm_agent::{postgres::AtPool, sqlx::{self, PgPool}};
@@ -99,6 +101,8 @@ impl<DB: TestDatabase> TestService<DB> {
         pool: &Pool<DB>,
         configure: impl FnOnce(RmAgentBuilder) -> RmAgentBuilder,
     ) -> Result<Self, BoxError> {
+        // Otherwise the test's own writes would depend on whether an earlier test has had an XID.
+        test_body::declare_as_request();
         // Boxed, so that the futures of tests stay below the compiler's depth limit.
         let url = pool.connect_options().to_url_lossy();
         Box::pin(schema::create(url.as_str())).await?;

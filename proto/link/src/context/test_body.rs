@@ -14,7 +14,7 @@ use super::{Local, TransactionContext};
 
 thread_local! {
     /// The runtime of the test on this thread. The harness may reuse the thread for another test.
-    static RUNTIME: Cell<Option<runtime::Id>> = const { Cell::new(None) };
+    static TEST: Cell<Option<(runtime::Id, Local)>> = const { Cell::new(None) };
 }
 
 /// Declares that the current thread runs a test on the current runtime.
@@ -22,11 +22,20 @@ thread_local! {
 /// # Panics
 /// Panics if called outside a Tokio runtime.
 pub fn declare() {
-    RUNTIME.set(Some(Handle::current().id()));
+    TEST.set(Some((Handle::current().id(), Local::Chosen)));
+}
+
+/// Like [`declare`], but the body runs like a request without an XID, which a pool can refuse.
+///
+/// # Panics
+/// Panics if called outside a Tokio runtime.
+pub fn declare_as_request() {
+    TEST.set(Some((Handle::current().id(), Local::Implied)));
 }
 
 /// Returns the context of a test's body, if that is the caller.
 pub(super) fn context() -> Option<TransactionContext> {
-    let is_body = RUNTIME.get()? == Handle::try_current().ok()?.id() && task::try_id().is_none();
-    is_body.then(|| TransactionContext::outside(None, Local::Chosen))
+    let (runtime, local) = TEST.get()?;
+    let is_body = runtime == Handle::try_current().ok()?.id() && task::try_id().is_none();
+    is_body.then(|| TransactionContext::outside(None, local))
 }
