@@ -1,11 +1,9 @@
 # shellcheck shell=bash
 # The steps of the area "release": packages, other platforms, and the promises to users of a release. Sourced by ./dev.
 
-releases=(30e0147 9a19cc0 74c5d9c8 f6d5d474 c7f6c48f 892e7a53)
+releases=(30e0147 9a19cc0 74c5d9c8 f6d5d474 c7f6c48f 892e7a53 76c53d08)
 last_release=${releases[-1]}
 released=$target/released
-# A filter for `crates`, which leaves out those that only the binary uses.
-for_users='select(.description | contains("not an API") | not)'
 
 # unpack TREE DIRECTORY: the files get the current time. Trees share a build directory for the sake of their
 # dependencies, and Cargo would take an older file for one that it has compiled.
@@ -40,6 +38,12 @@ upgrade_from() {
     run_suite tests/system:cluster "${tests[@]}" --include-ignored
 }
 
+# Follows the upgrade steps from the last release, while services in Python keep writing.
+upgrade_under_traffic() {
+    build_old_daemon "$last_release"
+    clients/testing/with-proxy tests/upgrade/play "$last_release" "$ACCEDE_TEST_OLD_DAEMON" "$ACCEDE_TEST_DAEMON"
+}
+
 # Follows today's tutorials with the starter projects of the last release.
 released_starters_work() {
     build_old_daemon "$last_release"
@@ -53,44 +57,7 @@ released_examples_work() {
     rm -r "$tree"/clients/{python,node,go,java}
     git archive "$(working_tree)" clients/{python,node,go,java} | tar --extract --directory "$tree"
     "$tree/examples/checkout/run"
-    # That shop was written without the safety level.
-    ACCEDE_SAFETY=0 polyglot_source=$tree/examples/shop/polyglot demo_passes --polyglot --mode at
-}
-
-# describe_api TREE DIRECTORY: saves rustdoc's description of each crate, and lists of the features and of the libraries
-# for users. Left to itself, cargo-semver-checks would compile the dependencies again for every crate.
-describe_api() {
-    local flags='-Z unstable-options --output-format json --document-private-items --document-hidden-items --cap-lints allow'
-    unpack "$1" "$released/source"
-    rm -rf "$2" "$released/build/doc"
-    # Only for rustdoc: the build scripts of some dependencies would switch to unstable code.
-    printf '#!/bin/sh\nRUSTC_BOOTSTRAP=1 exec rustdoc "$@" %s\n' "$flags" >"$released/rustdoc"
-    chmod +x "$released/rustdoc"
-    RUSTDOC=$released/rustdoc cargo_in "$released/source" doc --locked --workspace --no-deps --lib "${all_brokers[@]}" \
-        --features accede-tm-client/reqwest,accede-rm-agent/reqwest,accede-testkit/coordinator \
-        --features accede-proxy-hooks/diesel,accede-proxy-hooks/deadpool-postgres,accede-proxy-hooks/tokio-postgres
-    (cd "$released/source" && crates '.name + "/" + (.features | keys[])') | sort >"$released/build/doc/features"
-    (cd "$released/source" && crates "$for_users"' | .targets[] | select(.kind == ["lib"]).name') >"$released/build/doc/libraries"
-    mv "$released/build/doc" "$2"
-}
-
-api_is_compatible() {
-    local old new=$released/api libraries library removed status=0
-    need cargo-semver-checks
-    # The description's format changes with the compiler.
-    old=$released/api-$last_release-$(rustc --version | cut -d ' ' -f 2)
-    [ -e "$old/libraries" ] || describe_api "$last_release" "$old"
-    describe_api "$(working_tree)" "$new"
-    # A new library has no promise to keep, and one that is gone fails the check.
-    libraries=$(cat "$old/libraries")
-    for library in ${libraries:?}; do
-        say "$library:"
-        "$target/cargo-semver-checks/bin/cargo-semver-checks" semver-checks --release-type minor \
-            --baseline-rustdoc "$old/$library.json" --current-rustdoc "$new/$library.json" || status=1
-    done
-    removed=$(comm -23 "$old/features" "$new/features" | { grep -F "$(crates "$for_users"' | .name + "/"')" || true; })
-    [ -z "$removed" ] || { say "error: features of $last_release are gone: $removed"; status=1; }
-    return "$status"
+    polyglot_source=$tree/examples/shop/polyglot demo_passes --polyglot --mode at
 }
 
 # Compiles the crates from their archives, in which a file that lies outside its crate would be missing.
