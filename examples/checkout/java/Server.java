@@ -22,7 +22,7 @@ import java.util.Objects;
 import java.util.concurrent.Executors;
 import javax.sql.DataSource;
 
-/** The checkout's routes and settings. Run it with {@code ACCEDE_SAFETY=1}. */
+/** The checkout's routes and settings. */
 final class Server {
     static final ObjectMapper JSON = new ObjectMapper();
 

@@ -142,10 +142,6 @@ class ActionsTest {
         assertFailsAndDooms("127.0.0.1:1/accede", () -> elsewhere.call(1));
         var otherSecret = charge(new Actions(ACCEDE, Receiver.URL, "whsec_" + "A".repeat(32)));
         assertFailsAndDooms("secret", () -> otherSecret.call(1));
-        try (var old = new Relay()) {
-            old.failing.put("Actions/Add", 404);
-            assertFailsAndDooms("upgrade", () -> charge(receiver.actions(old.client)).call(1));
-        }
         expect();
     }
 
@@ -155,8 +151,8 @@ class ActionsTest {
         assertThrows(IllegalStateException.class, () -> charge.call(1));
         Callable<String> late = ACCEDE.transaction("order", () -> {
             assertThrows(IllegalStateException.class, () -> XidContext.local(() -> charge.call(1)));
-            return XidContext.carry(() -> charge.call(1));
-        });
+            return List.of(XidContext.carry(() -> charge.call(1)));
+        }).get(0);
         Support.assertContains("had returned", assertThrows(IllegalStateException.class, late::call).getMessage());
         expect();
     }

@@ -20,17 +20,14 @@ final class BareService {
         var runs = new ArrayList<String>();
         String id = UUID.randomUUID().toString();
         for (int duplicate = 0; duplicate < 2; duplicate++) {
-            accede.transaction("without a database", Key.of(id, "tea"), () -> {
+            accede.transaction("without a database", Key.of(id, "tea").withoutDatabase(), () -> {
                 runs.add("without a database");
             });
         }
-        Support.assertRolledBack("add jackson-databind",
-                () -> accede.transaction("with a result", Key.of(id, "tea", String.class), () -> "receipt"));
+        Support.assertRolledBack("add jackson-databind", () -> accede.transaction("with a result",
+                Key.of(id, "tea", String.class).withoutDatabase(), () -> "receipt"));
 
-        var sources = new ArrayList<XidDataSource>();
-        Support.assertRolledBack("pass it to Key.database", () -> accede.transaction("lazy", Key.of(id, "tea"), () -> {
-            sources.add(new XidDataSource(Customers.proxy()));
-        }));
+        var source = new XidDataSource(Customers.proxy());
         for (int duplicate = 0; duplicate < 2; duplicate++) {
             // Only a database can remember the key of a joined transaction.
             accede.transaction("outer", () -> accede.transaction("with a database", Key.of(id, "tea"), () -> {
@@ -38,7 +35,7 @@ final class BareService {
             }));
         }
         assertEquals("[without a database, with a database]", runs.toString());
-        Reference.reachabilityFence(sources);
+        Reference.reachabilityFence(source);
         strictFilterRefusesWhatLooksLikeACallback();
     }
 

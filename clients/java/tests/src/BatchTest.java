@@ -17,7 +17,7 @@ class BatchTest {
             Support.rollBack(() -> add(insert, "undone"));
             Support.assertSqlState("0A000", insert::executeBatch);
             add(insert, "next");
-            insert.executeBatch();
+            XidContext.local(insert::executeBatch);
             items.expect("next");
         }
     }
@@ -31,11 +31,11 @@ class BatchTest {
                 insert.executeBatch();
                 XidContext.local(() -> add(insert, "local"));
             });
-            insert.executeBatch();
+            XidContext.local(insert::executeBatch);
             Support.rollBack(() -> add(insert, "cleared"));
             insert.clearBatch();
             Support.ACCEDE.transaction("fills", () -> add(insert, "committed"));
-            insert.executeBatch();
+            XidContext.local(insert::executeBatch);
             items.expect("committed local");
         }
     }

@@ -607,7 +607,7 @@ class BufferedResponseTest {
             }
         });
         try (var peer = new Peer()) {
-            var lenient = new XidHttpClient(CLIENT);
+            var lenient = XidHttpClient.lenient(CLIENT);
             var call = HttpRequest.newBuilder(URI.create(peer.url("200")));
             assertWritten("0", () -> lenient.send(call.GET().build(), BodyHandlers.discarding()));
             assertWritten("1", () -> lenient.send(call.DELETE().build(), BodyHandlers.discarding()));
@@ -623,7 +623,9 @@ class BufferedResponseTest {
                     XidContext.local(() -> items.add(connection, "local"));
                     items.run(connection, "DELETE FROM item WHERE name = 'absent'");
                     connection.setAutoCommit(false);
+                    var savepoint = connection.setSavepoint();
                     items.add(connection, "dropped");
+                    connection.rollback(savepoint);
                     connection.rollback();
                     items.run(connection, "SELECT * FROM item FOR UPDATE");
                     connection.commit();

@@ -14,7 +14,6 @@ import java.util.UUID;
 import java.util.concurrent.Executors;
 import java.util.stream.Stream;
 import org.junit.jupiter.api.AfterEach;
-import org.junit.jupiter.api.Tag;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.function.Executable;
 import org.junit.jupiter.params.ParameterizedTest;
@@ -23,7 +22,6 @@ import org.postgresql.PGConnection;
 import org.postgresql.core.BaseConnection;
 
 /** A wrapped data source that leads to the server instead of the proxy. DirectStatementsTest has the shared cases. */
-@Tag("checks")
 class BypassTest {
     record Dialect(String function, String readOnly, List<String> reads, List<String> writes) {
     }
@@ -121,7 +119,7 @@ class BypassTest {
             run(INSERT);
             Support.ACCEDE.transaction("direct", () -> {
                 for (String read : target.dialect.reads) {
-                    Support.assertChecked("(ACCEDE_CHECKS=warn allows this)", () -> run(read));
+                    assertRefused(read, () -> run(read));
                 }
                 tryWrites(target);
                 XidContext.local(() -> run(INSERT));
@@ -141,6 +139,9 @@ class BypassTest {
         run(target.dialect.readOnly);
         Support.ACCEDE.transaction("direct", () -> {
             assertEquals("1", run(COUNT));
+            for (String read : target.dialect.reads) {
+                run(read);
+            }
             run("START TRANSACTION READ WRITE");
             tryWrites(target);
             var batch = connection.createStatement();
@@ -153,14 +154,6 @@ class BypassTest {
             run("COMMIT");
         });
         assertEquals("1", run(COUNT));
-    }
-
-    @Test
-    void rowLockIsNoPendingWork() throws Exception {
-        connect(postgreSql("ACCEDE_TEST_HELD_DIRECT_URL", ""));
-        run(INSERT);
-        connection.setAutoCommit(false);
-        Support.assertCheckedInTransaction("bypasses accede proxy", () -> run("SELECT * FROM item FOR SHARE"));
     }
 
     @Test

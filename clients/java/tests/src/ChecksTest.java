@@ -1,9 +1,6 @@
-import static org.junit.jupiter.api.Assertions.assertEquals;
-
 import accede.Accede;
 import accede.Action;
 import accede.Actions;
-import accede.Checks;
 import accede.Key;
 import accede.XidContext;
 import accede.XidHttpClient;
@@ -12,19 +9,15 @@ import java.net.http.HttpClient;
 import java.net.http.HttpRequest;
 import java.net.http.HttpResponse.BodyHandlers;
 import java.sql.SQLException;
-import java.util.ArrayList;
 import java.util.List;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.FutureTask;
 import java.util.concurrent.atomic.AtomicBoolean;
-import java.util.logging.Logger;
 import org.junit.jupiter.api.AfterAll;
-import org.junit.jupiter.api.Tag;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.ValueSource;
 
-@Tag("checks")
 class ChecksTest {
     private static final Accede ACCEDE = Support.ACCEDE;
     private static final Peer PEER = new Peer();
@@ -42,17 +35,6 @@ class ChecksTest {
     }
 
     @Test
-    void checkWarnsOnceWithoutTheSwitch() {
-        var warnings = new ArrayList<String>();
-        Logger log = Logger.getLogger(Checks.class.getName());
-        log.setFilter(record -> !warnings.add(record.getMessage()));
-        Checks.refuses("test", "first");
-        Checks.refuses("test", "second");
-        log.setFilter(null);
-        assertEquals(Support.CHECKS ? List.of() : List.of("first. With ACCEDE_CHECKS=all, this is refused"), warnings);
-    }
-
-    @Test
     void callThatMayWriteMustConfirmTheXid() throws Exception {
         ACCEDE.transaction("passes", () -> {
             STRICT.send(request("POST", "200"), BodyHandlers.discarding());
@@ -60,7 +42,7 @@ class ChecksTest {
             STRICT.send(request("GET", "unjoined"), BodyHandlers.discarding());
             XidContext.local(() -> STRICT.send(request("POST", "unjoined"), BodyHandlers.discarding()));
         });
-        Support.assertCheckedInTransaction("without confirming", () -> Support.assertChecked("add the middleware",
+        Support.assertFailsInTransaction("without confirming", () -> Support.assertFails("add the middleware",
                 () -> STRICT.send(request("POST", "unjoined"), BodyHandlers.ofInputStream())));
     }
 
@@ -68,21 +50,20 @@ class ChecksTest {
     void streamMustBeReadToItsEnd() throws Exception {
         ACCEDE.transaction("reads",
                 () -> STRICT.send(request("POST", "200"), BodyHandlers.ofInputStream()).body().readAllBytes());
-        Support.assertCheckedInTransaction("not read to its end",
+        Support.assertFailsInTransaction("not read to its end",
                 () -> STRICT.send(request("POST", "events"), BodyHandlers.ofInputStream()));
     }
 
     @Test
     void keyNeedsItsRequest() {
         Key.of(null, null);
-        Support.assertChecked("has no request", () -> Key.of("17", null));
-        Support.assertChecked("(ACCEDE_CHECKS=warn allows this)", () -> Key.of("17", null));
+        Support.assertFails("has no request", () -> Key.of("17", null));
     }
 
     private static void callAndConflictOnce(String method) throws Exception {
         var isRepeat = new AtomicBoolean();
         XidContext.retry(() -> {
-            new XidHttpClient(PLAIN).send(request(method, "200"), BodyHandlers.discarding());
+            XidHttpClient.lenient(PLAIN).send(request(method, "200"), BodyHandlers.discarding());
             if (!isRepeat.getAndSet(true)) {
                 throw new SQLException("a conflict", "40001");
             }
@@ -92,7 +73,7 @@ class ChecksTest {
     @Test
     void retryMustNotRepeatALenientCallThatMayWrite() throws Exception {
         ACCEDE.transaction("reads", () -> callAndConflictOnce("GET"));
-        Support.assertCheckedInTransaction("a conflict", () -> callAndConflictOnce("POST"));
+        Support.assertFailsInTransaction("a conflict", () -> callAndConflictOnce("POST"));
     }
 
     @ParameterizedTest
@@ -106,7 +87,7 @@ class ChecksTest {
                 ACCEDE.transaction("before", order);
                 connection.setAutoCommit(false);
             }
-            Support.assertCheckedInTransaction("began before its global one", order);
+            Support.assertFailsInTransaction("began before its global one", order);
             connection.commit();
             ACCEDE.transaction("after", order);
         }
@@ -118,7 +99,7 @@ class ChecksTest {
         var task = new FutureTask<>(() -> {
             throw Support.SOLD_OUT;
         });
-        Support.assertChecked("was not done", () -> ACCEDE.transaction("early", () -> task));
+        Support.assertFails("was not done", () -> ACCEDE.transaction("early", () -> task));
         task.run();
         for (Object failed : List.of(task, CompletableFuture.failedFuture(Support.SOLD_OUT))) {
             Support.assertRolledBack("had failed", () -> ACCEDE.transaction("failed", () -> failed));
@@ -136,7 +117,7 @@ class ChecksTest {
                     connection.setAutoCommit(true);
                 }
             };
-            Support.assertCheckedInTransaction("was not repeated",
+            Support.assertFailsInTransaction("was not repeated",
                     () -> ACCEDE.transaction("order", Key.of(rows.email(""), "tea").database(rows.source), swallow));
         }
     }

@@ -28,14 +28,24 @@ final class Customers implements AutoCloseable {
 
     /** Takes the names of the variables that have the URLs. */
     Customers(int connections, boolean autoCommit, String url, String directUrl) {
+        this(connections, autoCommit, required(url), directUrl);
+    }
+
+    private Customers(int connections, boolean autoCommit, PGSimpleDataSource driver, String directUrl) {
         this.directUrl = directUrl;
-        pool.setDataSource(required(url));
+        pool.setDataSource(driver);
         pool.setMaximumPoolSize(connections);
         pool.setAutoCommit(autoCommit);
     }
 
     static Customers held(int connections, boolean autoCommit) {
         return new Customers(connections, autoCommit, "ACCEDE_TEST_HELD_URL", "ACCEDE_TEST_HELD_DIRECT_URL");
+    }
+
+    /** Returns rows whose pool has no setting for Accede. Takes a name such as PROXY or HELD. */
+    static Customers plain(String name) {
+        String direct = name.equals("HELD") ? "ACCEDE_TEST_HELD_DIRECT_URL" : "ACCEDE_TEST_DIRECT_URL";
+        return new Customers(2, true, driver("ACCEDE_TEST_" + name + "_URL"), direct);
     }
 
     static PGSimpleDataSource proxy() {

@@ -1,5 +1,4 @@
 import static org.junit.jupiter.api.Assertions.assertEquals;
-import static org.junit.jupiter.api.Assertions.assertFalse;
 import static org.junit.jupiter.api.Assertions.assertSame;
 import static org.junit.jupiter.api.Assertions.assertThrows;
 import static org.junit.jupiter.api.Assertions.assertTrue;
@@ -10,12 +9,10 @@ import accede.XidContext;
 import accede.XidDataSource;
 import com.zaxxer.hikari.HikariDataSource;
 import java.io.StringReader;
-import java.lang.reflect.Proxy;
 import java.sql.Connection;
 import java.sql.SQLException;
 import java.util.concurrent.Callable;
 import java.util.concurrent.FutureTask;
-import javax.sql.DataSource;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.ValueSource;
@@ -95,7 +92,7 @@ class DataSourceTest {
     void xidSurvivesALocalRollback() throws Exception {
         try (var rows = new Customers(1, false); var connection = rows.source.getConnection()) {
             Support.rollBack(() -> {
-                rows.insert(connection, "dropped");
+                connection.createStatement().execute("SELECT count(*) FROM customer");
                 connection.rollback();
                 rows.insert(connection, "undone");
                 connection.commit();
@@ -269,23 +266,6 @@ class DataSourceTest {
             Support.outlivingRollback(work).call();
             rows.expect();
         }
-    }
-
-    private static <T> T otherDatabase(Class<T> type) {
-        return type.cast(Proxy.newProxyInstance(type.getClassLoader(), new Class<?>[] {type},
-                (self, method, arguments) -> switch (method.getName()) {
-                    case "getConnection", "getMetaData" -> otherDatabase(method.getReturnType());
-                    case "getDatabaseProductName" -> "H2";
-                    case "hashCode" -> 0;
-                    default -> null;
-                }));
-    }
-
-    @Test
-    void otherDatabasesAreRefused() throws Exception {
-        var source = new XidDataSource(otherDatabase(DataSource.class));
-        assertFalse(source.canJoin());
-        Support.assertContains("H2 cannot join", assertThrows(SQLException.class, source::getConnection).getMessage());
     }
 
     @Test

@@ -69,13 +69,13 @@ class ExtensionTest {
         try (var peer = new Peer(); var connection = source.getConnection()) {
             env.subscribe("visited", peer.url("busy"));
             connection.setAutoCommit(false);
-            Messages.publish(connection, Message.text("visited", "hello"));
+            XidContext.local(() -> Messages.publish(connection, Message.text("visited", "hello")));
             connection.commit();
             env.settle();
             assertEquals(2, peer.requests.get());
             env.unsubscribe("visited");
             env.subscribe("visited", peer.url("204"));
-            Messages.publish(connection, Message.text("visited", "again"));
+            XidContext.local(() -> Messages.publish(connection, Message.text("visited", "again")));
             connection.commit();
             env.settle();
             assertEquals(3, peer.requests.get());
@@ -109,11 +109,6 @@ class ExtensionTest {
             });
             XidContext.afterRollback(late::call);
         })).getMessage());
-    }
-
-    @Test
-    void checksAreOn() {
-        assertThrows(IllegalStateException.class, () -> Key.of("17", null));
     }
 
     @Test

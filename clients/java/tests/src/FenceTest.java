@@ -157,9 +157,10 @@ class FenceTest {
     void fenceNeedsALocalTransactionOfItsOwn() throws Exception {
         try (var connection = AT.source.getConnection()) {
             assertFenceFails("setAutoCommit(false)", connection, () -> null);
-            connection.setAutoCommit(false);
-            assertFenceFails("open before the handler", connection,
-                    () -> connection.createStatement().execute("SELECT"));
+            assertFenceFails("open before the handler", connection, () -> {
+                connection.setAutoCommit(false);
+                return connection.createStatement().execute("SELECT");
+            });
         }
     }
 

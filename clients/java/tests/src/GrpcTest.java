@@ -50,7 +50,6 @@ import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.concurrent.atomic.AtomicInteger;
 import java.util.concurrent.atomic.AtomicReference;
 import org.junit.jupiter.api.AfterEach;
-import org.junit.jupiter.api.Tag;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.ValueSource;
@@ -206,7 +205,7 @@ class GrpcTest {
                 (code, response) -> response.onError(Status.Code.valueOf(code).toStatus().asException()));
         Support.ACCEDE.transaction("calls", () -> {
             assertEquals(Status.Code.NOT_FOUND, failure(STRICT, "NOT_FOUND").getCode());
-            assertEquals(Status.Code.INTERNAL, failure(new XidClientInterceptor(), "INTERNAL").getCode());
+            assertEquals(Status.Code.INTERNAL, failure(XidClientInterceptor.lenient(), "INTERNAL").getCode());
         });
     }
 
@@ -217,7 +216,7 @@ class GrpcTest {
             response.onError(Status.NOT_FOUND.asException());
         });
         Support.assertRollsBack("NOT_FOUND", () -> failure(STRICT, "marked"));
-        Support.assertRollsBack("NOT_FOUND", () -> failure(new XidClientInterceptor(), "marked"));
+        Support.assertRollsBack("NOT_FOUND", () -> failure(XidClientInterceptor.lenient(), "marked"));
     }
 
     @Test
@@ -230,7 +229,7 @@ class GrpcTest {
             }
             respond(response, String.valueOf(Support.xid()));
         });
-        call(new XidClientInterceptor(), "ordinary");
+        call(XidClientInterceptor.lenient(), "ordinary");
         assertEquals("null", tasks.take().call());
         Future<String> late = Support.ACCEDE.transaction("calls", () -> {
             call(STRICT, "kept");
@@ -274,7 +273,6 @@ class GrpcTest {
     }
 
     @Test
-    @Tag("checks")
     void successMustConfirmTheXid() throws Exception {
         serve(new ServerInterceptor() {
             @Override
@@ -294,8 +292,8 @@ class GrpcTest {
                     .blockingServerStreamingCall(through(STRICT), STREAM, CallOptions.DEFAULT, request)
                     .forEachRemaining(message -> { }));
         }
-        Support.assertCheckedInTransaction("without confirming",
-                () -> Support.assertChecked("ABORTED", () -> call(STRICT, "tea")));
+        Support.assertFailsInTransaction("without confirming",
+                () -> Support.assertFails("ABORTED", () -> call(STRICT, "tea")));
     }
 
     @Test
@@ -309,7 +307,7 @@ class GrpcTest {
         Support.ACCEDE.transaction("leaves", () -> {
             try (var context = Context.current().withCancellation()) {
                 context.run(() -> ClientCalls.blockingServerStreamingCall(
-                        through(new XidClientInterceptor()), STREAM, CallOptions.DEFAULT, "kept").next());
+                        through(XidClientInterceptor.lenient()), STREAM, CallOptions.DEFAULT, "kept").next());
             }
             hasEnded.await();
         });
@@ -317,7 +315,6 @@ class GrpcTest {
     }
 
     @Test
-    @Tag("checks")
     void failureOfACallThatIsSafeToRepeatLeavesTheTransactionAlone() throws Exception {
         serve(new XidServerInterceptor(), (code, response) -> {
             XidContext.safeToRepeat();
@@ -329,14 +326,13 @@ class GrpcTest {
         });
         Support.ACCEDE.transaction("calls", () -> {
             failure(STRICT, "NOT_FOUND");
-            failure(new XidClientInterceptor(), "UNAVAILABLE");
-            failure(new XidClientInterceptor(), "UNKNOWN");
+            failure(XidClientInterceptor.lenient(), "UNAVAILABLE");
+            failure(XidClientInterceptor.lenient(), "UNKNOWN");
         });
         rows.expect("NOT_FOUND", "UNAVAILABLE", "UNKNOWN");
     }
 
     @Test
-    @Tag("checks")
     void failureAfterAWriteRollsBackOrElseIsReplaced() throws Exception {
         try (var relay = new Relay()) {
             serve(new XidServerInterceptor().client(relay.client), (code, response) -> {
@@ -346,7 +342,7 @@ class GrpcTest {
                 }
                 response.onError(Status.Code.valueOf(code).toStatus().asException());
             });
-            Support.assertCheckedInTransaction("NOT_FOUND", () -> failure(STRICT, "NOT_FOUND"));
+            Support.assertFailsInTransaction("NOT_FOUND", () -> failure(STRICT, "NOT_FOUND"));
             for (String code : new String[] {"UNAVAILABLE", "UNKNOWN", "RESOURCE_EXHAUSTED"}) {
                 relay.failing.clear();
                 Support.rollBack(() -> {
@@ -354,7 +350,7 @@ class GrpcTest {
                     assertEquals(Outcome.ROLLED_BACK, Support.ACCEDE.outcome(Support.xid()));
                 });
                 relay.failing.put("Transactions/RollBack", 503);
-                Support.assertRollsBack("ABORTED", () -> failure(new XidClientInterceptor(), code));
+                Support.assertRollsBack("ABORTED", () -> failure(XidClientInterceptor.lenient(), code));
             }
         }
     }
@@ -385,7 +381,6 @@ class GrpcTest {
 
     @ParameterizedTest
     @ValueSource(booleans = {false, true})
-    @Tag("level")
     void hiddenRetryRunsOnlyIfTheFirstAttemptHasNotWritten(boolean isOnEventLoop) throws Exception {
         var losesNext = new AtomicBoolean();
         var runs = new AtomicInteger();
@@ -417,7 +412,6 @@ class GrpcTest {
     }
 
     @Test
-    @Tag("level")
     void retryPolicyRepeatsACallThatHadNoEffect() throws Exception {
         var runs = new AtomicInteger();
         serve(new XidServerInterceptor(), (name, response) -> {
@@ -433,7 +427,6 @@ class GrpcTest {
     }
 
     @Test
-    @Tag("level")
     void callThatIsPassedOnWithItsMetadataRunsInEachService() throws Exception {
         var seen = new AtomicReference<Metadata>();
         var recording = new ServerInterceptor() {
@@ -450,8 +443,7 @@ class GrpcTest {
     }
 
     @Test
-    @Tag("level")
-    void levelMakesClientsStrictAndCallsWithoutAnXidLocal() throws Exception {
+    void clientsAreStrictAndCallsWithoutAnXidLocal() throws Exception {
         serve(new XidServerInterceptor(), (name, response) -> {
             if (name.equals("local")) {
                 rows.insert(name);
@@ -465,7 +457,6 @@ class GrpcTest {
     }
 
     @Test
-    @Tag("level")
     void successMustEchoTheCallId() throws Exception {
         var gateway = new ServerInterceptor() {
             @Override

@@ -86,7 +86,7 @@ class HeldModeTest {
 
     @ParameterizedTest
     @ValueSource(booleans = {true, false})
-    void batchThatFailsKeepsEarlierLocalTransactions(boolean autoCommit) throws Exception {
+    void batchThatFailsInASavepointKeepsEarlierLocalTransactions(boolean autoCommit) throws Exception {
         try (var rows = Customers.held(1, autoCommit)) {
             commit(() -> {
                 try (var connection = rows.source.getConnection();
@@ -99,11 +99,15 @@ class HeldModeTest {
                     if (!autoCommit) {
                         connection.commit();
                     }
+                    connection.setAutoCommit(false);
+                    var savepoint = connection.setSavepoint();
                     for (String name : List.of("undone", "kept0", "skipped")) {
                         insert.setString(1, rows.email(name));
                         insert.addBatch();
                     }
                     Support.assertSqlState("23505", insert::executeBatch);
+                    connection.rollback(savepoint);
+                    connection.commit();
                 }
             });
             assertEquals(300, count(rows));

@@ -22,7 +22,7 @@ class HttpTest {
     /** With one thread, so that an XID left on it shows in the next request. */
     private static final Container CONTAINER = new Container(new Service(), 1);
     private static final HttpClient CLIENT =
-            new XidHttpClient(HttpClient.newBuilder().followRedirects(HttpClient.Redirect.NORMAL).build());
+            XidHttpClient.lenient(HttpClient.newBuilder().followRedirects(HttpClient.Redirect.NORMAL).build());
 
     private static final class Service extends HttpServlet {
         private static final long serialVersionUID = 1;
@@ -129,7 +129,7 @@ class HttpTest {
     void clientReplacesOldHeadersAndFollowsRedirects() {
         String old = "0000000000000001";
         var request = request("POST", "/any/redirect", "X-Accede-Xid", old, "TX_XID", old);
-        var response = XidContext.with(XID, () -> CLIENT.sendAsync(request, HttpResponse.BodyHandlers.ofString()));
-        assertEquals(TEXT, response.join().body());
+        Support.ACCEDE.transaction("calls", () -> assertEquals(Support.xid().toString(),
+                CLIENT.sendAsync(request, HttpResponse.BodyHandlers.ofString()).join().body()));
     }
 }

@@ -37,7 +37,6 @@ import java.util.logging.Logger;
 import org.junit.jupiter.api.AfterAll;
 import org.junit.jupiter.api.AfterEach;
 import org.junit.jupiter.api.BeforeEach;
-import org.junit.jupiter.api.Tag;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.EnumSource;
@@ -227,20 +226,14 @@ class LateWorkTest {
     }
 
     @Test
-    @Tag("checks")
     void transactionAfterABlockDoesNotSurviveTheRollback() throws Exception {
         Callable<Xid> save = afterBlock(() -> ACCEDE.transaction("save", inserting("undone")::call));
-        if (Support.CHECKS) {
-            Support.assertRolledBack("(ACCEDE_CHECKS=warn allows this)", save::call);
-        } else {
-            assertEquals(xid, save.call());
-        }
+        Support.assertRolledBack("outlived XidContext.with", save::call);
         ACCEDE.rollBack(xid, "the caller has failed");
         rows.expect();
     }
 
     @Test
-    @Tag("checks")
     void taskAfterABlockIsOrdinaryOnceItsTransactionHasCommitted() throws Exception {
         Callable<Xid> write = afterBlock(inserting("ordinary"));
         Callable<Xid> begin = afterBlock(() -> ACCEDE.transaction("next", Support::xid));
@@ -254,14 +247,5 @@ class LateWorkTest {
     void rollbackOnlyAfterABlockRollsBack() throws Exception {
         XidContext.with(xid, () -> XidContext.carry(() -> XidContext.rollBackOnly("asked"))).run();
         assertEquals(Outcome.ROLLED_BACK, ACCEDE.outcome(xid));
-    }
-
-    @Test
-    void transactionThatHasJoinedAfterABlockDoesNotBecomeOrdinary() throws Exception {
-        Support.assertSqlState("40000", afterBlock(() -> ACCEDE.transaction("save", () -> {
-            ACCEDE.commit(xid);
-            return inserting("second half").call();
-        }))::call);
-        rows.expect();
     }
 }

@@ -12,6 +12,7 @@ import accede.Received;
 import accede.SignedRequest;
 import accede.VerificationException;
 import accede.Verifier;
+import accede.XidContext;
 import accede.XidDataSource;
 import com.sun.net.httpserver.HttpServer;
 import java.net.InetSocketAddress;
@@ -306,13 +307,13 @@ class MessagesTest {
                 "body has 65537 bytes", () -> Message.text("t", wide(65537)),
                 "surrogate", () -> Message.text("t", "\ud800"))
                 .forEach((reason, code) -> fails(IllegalArgumentException.class, reason, code));
-        try (var connection = Customers.driver("ACCEDE_TEST_PROXY_URL").getConnection()) {
+        try (var connection = new XidDataSource(Customers.driver("ACCEDE_TEST_PROXY_URL")).getConnection()) {
             Executable publish = () -> Messages.publish(connection, largest);
             fails(IllegalStateException.class, "not in a transaction", publish);
             fails(IllegalStateException.class, "not in a transaction",
                     () -> Messages.record(connection, UUID.randomUUID(), "s"));
             connection.setAutoCommit(false);
-            Messages.publish(connection, largest);
+            XidContext.local(() -> Messages.publish(connection, largest));
         }
     }
 

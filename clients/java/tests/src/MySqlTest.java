@@ -132,9 +132,8 @@ class MySqlTest {
             List<Callable<Void>> requests = new ArrayList<>();
             for (int n = 10; n < 26; n++) {
                 String name = String.valueOf(n);
-                String withoutXid = n % 4 == 2 ? "local" : "";
                 Action<Exception> write = () -> {
-                    assertEquals(XidContext.current().map(Object::toString).orElse(withoutXid), rows.run(TOLD));
+                    assertEquals(XidContext.current().map(Object::toString).orElse("local"), rows.run(TOLD));
                     rows.add(name + "a");
                     XidContext.retry(() -> {
                         try (var connection = rows.begin()) {
@@ -144,7 +143,8 @@ class MySqlTest {
                     });
                 };
                 List<Action<Exception>> ways = List.of(() -> Support.rollBack(write),
-                        () -> ACCEDE.transaction("many", write), () -> XidContext.local(write), write);
+                        () -> ACCEDE.transaction("many", write), () -> XidContext.local(write),
+                        () -> XidContext.job(write));
                 requests.add(ways.get(n % 4).asWork()::run);
                 kept.addAll(n % 4 == 0 ? List.of() : List.of(name + "a", name + "b"));
             }
@@ -169,12 +169,12 @@ class MySqlTest {
                 try (var connection = rows.source.getConnection(); var slow = connection.createStatement()) {
                     slow.setQueryTimeout(1);
                     assertThrows(SQLTimeoutException.class,
-                            () -> slow.executeUpdate(rows.sql("UPDATE item SET name = concat(name, sleep(20))")));
+                            () -> slow.executeQuery(rows.sql("SELECT * FROM item WHERE sleep(20) = 0")));
                 }
                 rows.add("after a timeout");
                 try (var connection = rows.source.getConnection()) {
                     rows.directly("KILL " + rows.run(connection, "SELECT connection_id()"));
-                    assertThrows(SQLException.class, () -> rows.add(connection, "killed"));
+                    assertThrows(SQLException.class, () -> rows.run(connection, "SELECT 1"));
                 }
                 rows.add("after a kill");
                 try (var connection = rows.begin()) {
@@ -185,7 +185,7 @@ class MySqlTest {
                 }
             });
             Support.assertSqlState("0A000", leaked.get(0)::call);
-            rows.add("plain");
+            XidContext.local(() -> rows.add("plain"));
             rows.expect("plain");
         }
     }
@@ -203,7 +203,7 @@ class MySqlTest {
                 connection.setSavepoint();
                 rows.run(connection, "SELECT id FROM item FOR UPDATE");
             });
-            rows.add(connection, "afterwards");
+            XidContext.local(() -> rows.add(connection, "afterwards"));
             connection.commit();
 
             Support.assertRollsBack("still open", () -> rows.add(connection, "pending"));

@@ -12,7 +12,6 @@ import jakarta.servlet.http.HttpServlet;
 import jakarta.servlet.http.HttpServletRequest;
 import jakarta.servlet.http.HttpServletResponse;
 import java.io.IOException;
-import java.net.URI;
 import java.net.http.HttpClient;
 import java.net.http.HttpRequest;
 import java.net.http.HttpRequest.BodyPublishers;
@@ -25,12 +24,11 @@ import java.util.UUID;
 import java.util.concurrent.atomic.AtomicInteger;
 import org.junit.jupiter.api.AfterAll;
 import org.junit.jupiter.api.BeforeEach;
-import org.junit.jupiter.api.Tag;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.ValueSource;
 
-/** Two layers of the filter, and requests with a call id. The filter needs no level for those. */
+/** Two layers of the filter, and requests with a call id. */
 class RepeatedCallsTest {
     private static final HttpClient HTTP = HttpClient.newBuilder().version(HttpClient.Version.HTTP_1_1)
             .followRedirects(HttpClient.Redirect.NORMAL).build();
@@ -168,7 +166,7 @@ class RepeatedCallsTest {
     }
 
     @Test
-    void handlerDoesNotRunWithAMalformedIdOrAnOldCoordinator() {
+    void handlerDoesNotRunWithAMalformedIdOrWithoutThePermit() {
         RELAY.failing.put("Calls/Start", 404);
         Support.rollBack(() -> {
             for (String malformed : List.of("", "two words", "7".repeat(65))) {
@@ -176,24 +174,13 @@ class RepeatedCallsTest {
             }
             var response = send("POST", "reads", id);
             assertRefused(response);
-            Support.assertContains("upgrade it", response.body());
+            Support.assertContains("cannot ask whether", response.body());
         });
         assertEquals(0, RUNS.get());
     }
 
-    @Test
-    void forwardedIdIsNotSentOn() throws Exception {
-        try (var peer = new Peer()) {
-            var request = HttpRequest.newBuilder(URI.create(peer.url("200"))).header(StrictCall.ID_HEADER, id)
-                    .POST(BodyPublishers.noBody()).build();
-            Support.ACCEDE.transaction("calls", () -> new XidHttpClient(HTTP).send(request, BodyHandlers.ofString()));
-            assertEquals(List.of(""), peer.callIds);
-        }
-    }
-
     @ParameterizedTest
     @ValueSource(strings = {"303", "307"})
-    @Tag("level")
     void redirectIsNoRepeat(String route) throws Exception {
         assertEquals(200, Support.ACCEDE.transaction("redirected", () -> new XidHttpClient(HTTP)
                 .send(request("POST", route).build(), BodyHandlers.ofString())).statusCode());

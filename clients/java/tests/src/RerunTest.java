@@ -44,7 +44,7 @@ class RerunTest {
         var one = new XidDataSource(Customers.driver("ACCEDE_TEST_HELD_URL"));
         var other = new XidDataSource(Customers.driver("ACCEDE_TEST_OTHER_URL"));
         for (var source : List.of(one, other)) {
-            update(source, "INSERT INTO balance VALUES ('java', 0)");
+            XidContext.local(() -> update(source, "INSERT INTO balance VALUES ('java', 0)"));
         }
         var locked = new CountDownLatch(2);
         var runs = new AtomicInteger();
@@ -66,7 +66,8 @@ class RerunTest {
         }
         assertTrue(runs.get() > 2);
         for (var source : List.of(one, other)) {
-            assertEquals(1, update(source, "DELETE FROM balance WHERE id = 'java' AND version = 2"));
+            String delete = "DELETE FROM balance WHERE id = 'java' AND version = 2";
+            assertEquals(1, XidContext.local(() -> update(source, delete)));
         }
     }
 

@@ -32,7 +32,7 @@ class StrictClientTest {
         Support.ACCEDE.transaction("calls", () -> {
             assertEquals(Support.xid().toString(), STRICT.send(post("200"), BodyHandlers.ofString()).body());
             assertEquals(404, STRICT.sendAsync(post("404"), BodyHandlers.ofString()).join().statusCode());
-            assertEquals(500, new XidHttpClient(PLAIN).send(post("500"), BodyHandlers.ofString()).statusCode());
+            assertEquals(500, XidHttpClient.lenient(PLAIN).send(post("500"), BodyHandlers.ofString()).statusCode());
         });
     }
 
@@ -50,7 +50,7 @@ class StrictClientTest {
 
     @Test
     void rollbackOnlyErrorCountsForAClientThatIsNotStrict() {
-        var client = new XidHttpClient(PLAIN);
+        var client = XidHttpClient.lenient(PLAIN);
         Support.assertRollsBack("status 404", () -> client.send(post("marked"), BodyHandlers.discarding()));
         Support.assertRollsBack("status 404", () -> client.sendAsync(post("marked"), BodyHandlers.discarding()).join());
     }

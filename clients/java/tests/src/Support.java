@@ -1,4 +1,3 @@
-import static org.junit.jupiter.api.Assertions.assertDoesNotThrow;
 import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertSame;
 import static org.junit.jupiter.api.Assertions.assertThrows;
@@ -16,6 +15,7 @@ import java.nio.file.Path;
 import java.sql.SQLException;
 import java.util.ArrayList;
 import java.util.List;
+import java.util.Map;
 import java.util.Objects;
 import java.util.concurrent.Callable;
 import java.util.concurrent.Future;
@@ -28,8 +28,15 @@ import org.junit.jupiter.api.function.Executable;
 final class Support {
     static final Accede ACCEDE = Accede.builder().coordinator(variable("ACCEDE_COORDINATOR")).build();
     static final Exception SOLD_OUT = new Exception("sold out");
-    /** The tests with the tag "checks" run both with and without the switch, and those with "level" only at that. */
-    static final boolean CHECKS = "all".equals(System.getenv("ACCEDE_CHECKS"));
+    /** Set in a JVM whose tests need one that has never had an XID. */
+    static final String FRESH = "ACCEDE_TEST_FRESH";
+
+    static {
+        // Otherwise a write without a context would depend on which tests have run before.
+        if (System.getenv(FRESH) == null) {
+            XidContext.with(new Xid(1), () -> { });
+        }
+    }
 
     private Support() {
     }
@@ -68,6 +75,24 @@ final class Support {
             assertTrue(System.nanoTime() - end < 0, "timed out waiting until " + what);
             Thread.sleep(20);
         }
+    }
+
+    /** Runs a class's main method in a JVM of its own, which must succeed. */
+    static void runProcess(Class<?> main, Map<String, String> variables) throws Exception {
+        var command = new ProcessBuilder(ProcessHandle.current().info().command().orElseThrow(),
+                "-XX:TieredStopAtLevel=1", "-Djava.io.tmpdir=" + System.getProperty("java.io.tmpdir"),
+                "-Drepository=" + System.getProperty("repository"),
+                "-cp", System.getProperty("java.class.path"), main.getName());
+        command.environment().putAll(variables);
+        var process = command.redirectErrorStream(true).start();
+        String output = new String(process.getInputStream().readAllBytes(), StandardCharsets.UTF_8);
+        assertEquals(0, process.waitFor(), output);
+    }
+
+    static <T> T inNewThread(Callable<T> work) throws Exception {
+        var result = new FutureTask<>(work);
+        new Thread(result).start();
+        return result.get();
     }
 
     /** Runs the task in a new thread, and returns once it waits for a decision. */
@@ -115,17 +140,12 @@ final class Support {
         return error.detail();
     }
 
-    /** The code must fail under the switch, and succeed without it. */
-    static void assertChecked(String complaint, Executable code) {
-        if (CHECKS) {
-            assertContains(complaint, assertThrows(Exception.class, code).getMessage());
-        } else {
-            assertDoesNotThrow(code);
-        }
+    static void assertFails(String complaint, Executable code) {
+        assertContains(complaint, assertThrows(Exception.class, code).getMessage());
     }
 
-    static void assertCheckedInTransaction(String complaint, Action<Exception> action) {
-        assertChecked(complaint, () -> ACCEDE.transaction("checked", action));
+    static void assertFailsInTransaction(String complaint, Action<Exception> action) {
+        assertFails(complaint, () -> ACCEDE.transaction("fails", action));
     }
 
     static void assertContains(String part, String text) {

@@ -1,4 +1,3 @@
-import static org.junit.jupiter.api.Assertions.assertDoesNotThrow;
 import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertNotEquals;
 import static org.junit.jupiter.api.Assertions.assertNull;
@@ -17,6 +16,7 @@ import accede.Xid;
 import accede.XidContext;
 import java.io.IOException;
 import java.time.Duration;
+import java.util.List;
 import java.util.concurrent.Callable;
 import java.util.concurrent.CancellationException;
 import java.util.concurrent.CompletableFuture;
@@ -126,8 +126,8 @@ class TransactionTest {
         Callable<Xid> begin = () -> accede.transaction("next", Support::xid);
         Callable<Xid> leaked = accede.transaction("leaks", () -> {
             xid = Support.xid();
-            return XidContext.carry(begin);
-        });
+            return List.of(XidContext.carry(begin));
+        }).get(0);
         assertNotEquals(xid, leaked.call());
     }
 
@@ -144,12 +144,6 @@ class TransactionTest {
             entered.join();
         };
         try {
-            if (isBorrowed && !Support.CHECKS) {
-                xid = Support.begin();
-                assertDoesNotThrow(() -> XidContext.with(xid, detach));
-                assertEquals(Outcome.ACTIVE, accede.outcome(xid));
-                return;
-            }
             Support.assertRolledBack("\"detached\" was still running", isBorrowed
                     ? () -> XidContext.with(Support.begin(), detach) : () -> accede.transaction("outer", detach));
         } finally {

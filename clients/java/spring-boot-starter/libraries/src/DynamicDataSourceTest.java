@@ -15,7 +15,9 @@ import org.junit.jupiter.api.AfterAll;
 import org.junit.jupiter.api.BeforeAll;
 import org.junit.jupiter.api.BeforeEach;
 import org.junit.jupiter.api.Test;
+import org.springframework.context.ApplicationContextInitializer;
 import org.springframework.context.ConfigurableApplicationContext;
+import org.springframework.context.support.SimpleThreadScope;
 import org.springframework.jdbc.core.JdbcTemplate;
 import org.springframework.jdbc.datasource.DriverManagerDataSource;
 import store.Product;
@@ -208,11 +210,13 @@ class DynamicDataSourceTest {
     }
 
     @Test
-    void defaultMemberThatCannotJoinFailsTheStartUnlessItIsNamed() {
+    void defaultMemberThatCannotJoinFailsTheStartOfAServerUnlessItIsNamed() throws Exception {
         String direct = MEMBER + "master.url=" + Items.Driver.MYSQL.url(Items.DIRECT);
         String outside = "accede.outside-data-sources=dataSource.master";
-        Support.assertContains(outside,
-                assertThrows(IllegalStateException.class, () -> Store.builder(direct).run()).getMessage());
-        Store.builder(direct, outside).run().close();
+        ApplicationContextInitializer<ConfigurableApplicationContext> asServer =
+                context -> context.getBeanFactory().registerScope("request", new SimpleThreadScope());
+        // A test's own thread would only get a warning.
+        Support.assertFails(outside, () -> Support.inNewThread(Store.builder(direct).initializers(asServer)::run));
+        Support.inNewThread(Store.builder(direct, outside).initializers(asServer)::run).close();
     }
 }

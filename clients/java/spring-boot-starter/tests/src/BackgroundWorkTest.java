@@ -179,11 +179,9 @@ class BackgroundWorkTest {
         return new JdbcTemplate(app.getBean("pool", DataSource.class)).update(Customers.INSERT, rows.email(name));
     }
 
-    /** The thread that has started the application counts as local, because nothing says that the start is over. */
+    /** The thread that has started the application counts as a job, because nothing says that the start is over. */
     private static <T> T inNewThread(Callable<T> work) throws Exception {
-        var result = new FutureTask<>(work);
-        new Thread(result).start();
-        return result.get();
+        return Support.inNewThread(work);
     }
 
     @Test

@@ -12,7 +12,6 @@ import java.io.IOException;
 import java.net.URI;
 import java.util.List;
 import java.util.function.Consumer;
-import org.junit.jupiter.api.Tag;
 import org.junit.jupiter.api.Test;
 import org.springframework.beans.factory.InitializingBean;
 import org.springframework.context.annotation.AnnotationConfigApplicationContext;
@@ -21,7 +20,6 @@ import org.springframework.http.client.reactive.JdkClientHttpConnector;
 import org.springframework.web.client.RestTemplate;
 import org.springframework.web.reactive.function.client.WebClient;
 
-@Tag("checks")
 @SuppressWarnings("removal")
 class ClientChecksTest {
     interface Remote {
@@ -63,13 +61,13 @@ class ClientChecksTest {
                     answer -> rest.postForLocation(peer.url(answer), null),
                     answer -> web.post().uri(peer.url(answer)).retrieve().toBodilessEntity().block())) {
                 Support.ACCEDE.transaction("ignores a short body", () -> client.accept("200"));
-                Support.assertCheckedInTransaction("without confirming",
-                        () -> Support.assertChecked("add the middleware", () -> client.accept("unjoined")));
+                Support.assertFailsInTransaction("without confirming",
+                        () -> Support.assertFails("add the middleware", () -> client.accept("unjoined")));
             }
             for (var stream : List.<Action<IOException>>of(feign::events,
                     () -> rest.getRequestFactory().createRequest(URI.create(peer.url("events")), POST).execute(),
                     () -> web.post().uri(peer.url("events")).retrieve().toEntityFlux(String.class).block())) {
-                Support.assertCheckedInTransaction("not read to its end", stream::run);
+                Support.assertFailsInTransaction("not read to its end", stream::run);
             }
         }
     }

@@ -1,5 +1,4 @@
 import static org.junit.jupiter.api.Assertions.assertSame;
-import static org.junit.jupiter.api.Assertions.assertThrows;
 
 import accede.XidDataSource;
 import accede.spring.AccedeAutoConfiguration;
@@ -10,7 +9,9 @@ import org.junit.jupiter.api.Test;
 import org.springframework.context.annotation.AnnotationConfigApplicationContext;
 import org.springframework.core.env.MapPropertySource;
 import org.springframework.jdbc.core.JdbcTemplate;
+import org.springframework.jdbc.datasource.DriverManagerDataSource;
 import org.springframework.jdbc.datasource.LazyConnectionDataSourceProxy;
+import org.springframework.web.context.request.RequestScope;
 
 class DataSourcesTest {
     private static AnnotationConfigApplicationContext start(DataSource source, String outside) {
@@ -28,13 +29,32 @@ class DataSourcesTest {
         return app;
     }
 
+    /** A server has the request scope, and no test framework on its stack. */
+    private static AnnotationConfigApplicationContext startServer(DataSource source, String outside) throws Exception {
+        return Support.inNewThread(() -> start(outside, app -> {
+            app.getBeanFactory().registerScope("request", new RequestScope());
+            app.registerBean("reports", DataSource.class, () -> source);
+        }));
+    }
+
     @Test
-    void databaseThatCannotJoinFailsTheStartUnlessItIsNamed() throws Exception {
+    void databaseThatCannotJoinFailsTheStartOfAServerUnlessItIsNamed() throws Exception {
         for (DataSource source : new DataSource[] {Customers.mariaDb(), Customers.driver("ACCEDE_TEST_DIRECT_URL")}) {
-            var error = assertThrows(IllegalStateException.class, () -> start(source, ""));
-            Support.assertContains("accede.outside-data-sources=reports", error.getMessage());
-            try (var app = start(source, "reports")) {
+            Support.assertFails("accede.outside-data-sources=reports", () -> startServer(source, ""));
+            try (var app = startServer(source, "reports")) {
                 assertSame(source, app.getBean("reports"));
+            }
+        }
+    }
+
+    @Test
+    void batchJobStartsWithADatabaseThatCannotJoinAndFailsOnlyUnderAnXid() throws Exception {
+        var embedded = new DriverManagerDataSource("jdbc:h2:mem:batch");
+        for (DataSource source : new DataSource[] {embedded, Customers.driver("ACCEDE_TEST_DIRECT_URL")}) {
+            try (var app = Support.inNewThread(() -> start(source, ""))) {
+                var jdbc = new JdbcTemplate(app.getBean(DataSource.class));
+                jdbc.execute("SELECT 1");
+                Support.rollBack(() -> Support.assertSqlState("0A000", () -> jdbc.execute("DELETE FROM customer")));
             }
         }
     }

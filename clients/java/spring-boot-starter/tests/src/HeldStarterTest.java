@@ -33,7 +33,10 @@ class HeldStarterTest {
 
     @BeforeAll
     static void start() {
-        app = Shops.start(Customers.required("ACCEDE_TEST_HELD_URL"), SEEDS, PEER);
+        app = Shops.start(Customers.required("ACCEDE_TEST_HELD_URL"), SEEDS, PEER,
+                // With these, Spring Boot gives each library a data source of its own.
+                "spring.flyway.user=app", "spring.flyway.password=secret",
+                "spring.liquibase.user=app", "spring.liquibase.password=secret");
         orders = app.getBean(Orders.class);
         entities = app.getBean(EntityManager.class);
     }

@@ -9,7 +9,6 @@ import java.util.concurrent.CompletableFuture;
 import java.util.function.Consumer;
 import java.util.stream.Stream;
 import kotlin.coroutines.Continuation;
-import org.junit.jupiter.api.Tag;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.Arguments;
@@ -181,10 +180,9 @@ class MethodChecksTest {
     }
 
     @Test
-    @Tag("checks")
     void transactionMustNotBypassTheProxy() {
         start(Placing.class, Map.of());
-        Support.assertChecked("Placing.place is called by checkOut", () -> start(CheckingOut.class, Map.of()));
-        Support.assertChecked("must not be private", () -> start(Hiding.class, Map.of()));
+        Support.assertFails("Placing.place is called by checkOut", () -> start(CheckingOut.class, Map.of()));
+        Support.assertFails("must not be private", () -> start(Hiding.class, Map.of()));
     }
 }

@@ -3,14 +3,12 @@ import static org.junit.jupiter.api.Assertions.assertThrows;
 
 import accede.spring.AccedeAutoConfiguration;
 import accede.spring.StrictInterceptor;
-import org.junit.jupiter.api.Tag;
 import org.junit.jupiter.api.Test;
 import org.springframework.context.annotation.AnnotationConfigApplicationContext;
 import org.springframework.http.client.SimpleClientHttpRequestFactory;
 import org.springframework.web.client.RestClient;
 
 /** Where a {@code RestClient} differs from a {@code RestTemplate}: in its builder, and in how it closes responses. */
-@Tag("checks")
 class RestClientTest {
     @Test
     void ownInterceptorChoosesTheStatusesAndAStreamMustBeRead() {
@@ -25,7 +23,7 @@ class RestClientTest {
                         () -> rest.post().uri(peer.url("409")).retrieve().toBodilessEntity());
                 rest.post().uri(peer.url("200")).retrieve().toBodilessEntity();
             });
-            Support.assertCheckedInTransaction("not read to its end",
+            Support.assertFailsInTransaction("not read to its end",
                     () -> rest.post().uri(peer.url("events")).exchange((request, response) -> response, false));
         }
     }

@@ -9,8 +9,9 @@ final class Shops {
     private Shops() {
     }
 
-    static ConfigurableApplicationContext start(PGSimpleDataSource proxy, Customers seeds, Peer peer) {
-        return new SpringApplicationBuilder(Shop.class).properties(
+    static ConfigurableApplicationContext start(
+            PGSimpleDataSource proxy, Customers seeds, Peer peer, String... properties) {
+        return new SpringApplicationBuilder(Shop.class).properties(properties).properties(
                 "server.address=127.0.0.1", "server.port=0", "spring.main.banner-mode=off", "logging.level.root=error",
                 "spring.datasource.url=" + proxy.getUrl(),
                 "spring.datasource.username=" + proxy.getUser(), "spring.datasource.password=" + proxy.getPassword(),

@@ -443,7 +443,7 @@ class StarterTest {
     void retriedAttemptOfAFeignCallCountsIfItMayHaveWritten() {
         var stock = app.getBean(Stock.class);
         Support.ACCEDE.transaction("retries", () -> stock.take("busy-unwritten"));
-        Support.assertCheckedInTransaction("status 503", () -> stock.take("busy"));
+        Support.assertFailsInTransaction("status 503", () -> stock.take("busy"));
         Support.assertRollsBack("was repeated", () -> stock.take("flaky"));
     }
 

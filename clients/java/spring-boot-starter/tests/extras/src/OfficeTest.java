@@ -1,7 +1,6 @@
 import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertFalse;
 import static org.junit.jupiter.api.Assertions.assertNotNull;
-import static org.junit.jupiter.api.Assertions.assertNull;
 
 import accede.spring.AccedeAutoConfiguration;
 import com.alibaba.cloud.sentinel.feign.SentinelFeign;
@@ -12,6 +11,7 @@ import jakarta.jms.ConnectionFactory;
 import java.net.URI;
 import java.util.List;
 import java.util.Map;
+import java.util.concurrent.Executors;
 import office.Office;
 import office.Prices;
 import office.Stock;
@@ -43,7 +43,7 @@ class OfficeTest {
                 "spring.datasource.url=" + Customers.proxyUrl(), "peer=" + PEER.url(""), "feign.sentinel.enabled=true",
                 "spring.autoconfigure.exclude=" + Service.SECURITY + "," + ACTUATOR_SECURITY,
                 "management.endpoint.health.show-components=always",
-                "management.endpoint.health.probes.enabled=true", "accede.safety=1").run();
+                "management.endpoint.health.probes.enabled=true", "accede.safety=0").run();
         stock = app.getBean(Stock.class);
         FlowRuleManager.loadRules(List.of(new FlowRule("POST:" + PEER.url("202")).setCount(0)));
     }
@@ -75,17 +75,17 @@ class OfficeTest {
     }
 
     @Test
-    void propertySetsTheSafetyLevel() {
-        assertNull(System.getenv("ACCEDE_SAFETY"));
+    void formerPropertyTurnsNoCheckOff() {
         Support.assertRollsBack("without confirming", () -> stock.take("unjoined"));
     }
 
     @Test
-    void listenerMayWrite() throws Exception {
+    void listenerMayWriteAndJoinsWhereItIsCalledDirectly() throws Exception {
         try (var rows = new Customers(1, true)) {
             var jms = new JmsTemplate(app.getBean(ConnectionFactory.class));
             jms.setReceiveTimeout(60_000);
             assertNotNull(jms.sendAndReceive("customers", session -> session.createTextMessage(rows.email("heard"))));
+            Support.rollBack(() -> app.getBean(Office.class).register(rows.email("undone")));
             rows.expect("heard");
         }
     }
@@ -100,7 +100,8 @@ class OfficeTest {
             cutOff.getEnvironment().getPropertySources().addFirst(new MapPropertySource("test",
                     Map.of("accede.coordinator", PEER.url(""))));
             cutOff.register(AccedeAutoConfiguration.class);
-            cutOff.refresh();
+            // In a test, the status would be unknown.
+            Support.inNewThread(Executors.callable(cutOff::refresh));
             var health = cutOff.getBean(HealthIndicator.class).health();
             assertEquals(Status.DOWN, health.getStatus());
             Support.assertContains("the coordinator at http://127.0.0.1", health.getDetails().toString());

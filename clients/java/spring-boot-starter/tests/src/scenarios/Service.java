@@ -1,6 +1,5 @@
 package scenarios;
 
-import accede.Safety;
 import java.net.URI;
 import java.util.Map;
 import java.util.stream.Stream;
@@ -32,13 +31,12 @@ public final class Service {
     public static void main(String[] arguments) {
         var database = URI.create(System.getenv("DATABASE_URL"));
         String[] login = database.getUserInfo().split(":");
-        String withoutLevel = Safety.isOn() ? "" : "?options=-c%20accede.xid%3Drequired";
         var application = new SpringApplication(Service.class);
         application.setDefaultProperties(Map.of(
                 "server.address", "127.0.0.1",
                 "server.port", System.getenv("PORT"),
                 "spring.datasource.url", (isOnMySql() ? "jdbc:mysql://" : "jdbc:postgresql://") + database.getHost()
-                        + ":" + database.getPort() + database.getPath() + withoutLevel,
+                        + ":" + database.getPort() + database.getPath(),
                 "spring.datasource.username", login[0],
                 "spring.datasource.password", login[1],
                 "accede.allowed-statuses", 404,

@@ -394,7 +394,6 @@ public final class Accede {
         private boolean hasOwnAddresses;
 
         private Builder() {
-            Safety.requireKnownLevel();
         }
 
         private static Optional<String> variable(String name) {

@@ -10,9 +10,7 @@ import org.junit.jupiter.api.extension.ExtendWith;
 
 /**
  * Runs a JUnit Jupiter class beside {@code accede dev}. Its methods may take an {@link AccedeEnv}. With the Spring Boot
- * starter, a {@code @SpringBootTest} also gets the proxy as its data source. The {@link Checks} are on while the class
- * runs, unless {@code ACCEDE_CHECKS} has another value than {@code all}. The {@link Safety} level is that of the
- * environment, also in {@code accede dev}.
+ * starter, a {@code @SpringBootTest} also gets the proxy as its data source.
  */
 @Documented
 @Inherited

@@ -6,7 +6,7 @@ import java.util.function.Function;
 /** The settings of a server's middleware, which give each request its scope. The client may be null. */
 record Admission(boolean isStrict, boolean isLocalByDefault, Accede client) {
     Admission(boolean isStrict) {
-        this(isStrict, Safety.isOn(), null);
+        this(isStrict, true, null);
     }
 
     Admission localByDefault(boolean isOn) {
@@ -19,6 +19,7 @@ record Admission(boolean isStrict, boolean isLocalByDefault, Accede client) {
 
     /** Throws an {@link IllegalArgumentException}, whose message is for the caller, if the request is refused. */
     Scope admit(Function<String, List<String>> headers, boolean isSafeMethod, boolean mayBeCallback) {
+        Contextless.noteServing();
         Xid xid = Xid.fromHeaders(headers).orElse(null);
         if (xid != null) {
             return Scope.ofRequest(xid, Headers.readTimeLeft(headers), Headers.readCallId(headers), client);
@@ -26,14 +27,25 @@ record Admission(boolean isStrict, boolean isLocalByDefault, Accede client) {
         if (isStrict && !isSafeMethod) {
             if (mayBeCallback && Headers.isCallback(headers)) {
                 // Only the actions' handler checks the signature, so any other route must not write as local.
-                return Scope.NONE;
+                return Scope.ofUnmarkedRequest(false);
             }
             throw new IllegalArgumentException("this service requires a transaction, and the request has no header "
                     + Xid.HEADER + "; nothing was done. Make the call inside a transaction, with a client that sends"
                     + " the header");
         }
-        boolean isLocal = isLocalByDefault && !Headers.hasNoContext(headers);
-        return isLocal ? Scope.ofOrdinaryRequest(client, isSafeMethod) : Scope.NONE;
+        if (Headers.hasNoContext(headers)) {
+            return Scope.ofUnmarkedRequest(!isSafeMethod);
+        }
+        return isLocalByDefault ? Scope.ofOrdinaryRequest(client, isSafeMethod) : Scope.ofUnmarkedRequest(false);
+    }
+
+    /** Returns the scope of the container's work around a request, such as its error page, which joins nothing. */
+    Scope around(Function<String, List<String>> headers, boolean isSafeMethod) {
+        if (!isLocalByDefault || Headers.hasNoContext(headers)) {
+            return Scope.ofUnmarkedRequest(false);
+        }
+        // The transaction of a request cannot be decided before its response, so reads must not wait for it.
+        return Scope.ofOrdinaryRequest(client, isSafeMethod || Headers.hasXid(headers));
     }
 
     /** Returns the text that replaces a successful response. */

@@ -1,5 +1,6 @@
 package accede;
 
+import java.util.Set;
 import java.util.concurrent.Callable;
 import java.util.concurrent.CompletableFuture;
 import java.util.function.Predicate;
@@ -11,14 +12,24 @@ import java.util.function.Predicate;
  * framework's call from that of a thread which has lost its transaction, and could not reach a private method.
  */
 public final class BackgroundJobs {
-    private static volatile Predicate<String> runsJobs;
+    /** The methods of a servlet container's listeners, and those with which JUnit Jupiter runs a test's fixtures. */
+    private static final Set<String> JOB_METHODS = Set.of("requestInitialized", "requestDestroyed", "sessionDestroyed",
+            "contextInitialized", "contextDestroyed", "invokeBeforeAllMethods", "invokeBeforeEachMethods",
+            "invokeAfterEachMethods", "invokeAfterAllMethods");
+
+    private static volatile Predicate<String> runsJobs = className -> false;
 
     private BackgroundJobs() {
     }
 
-    /** From now on, code without a context runs as in {@link XidContext#local(Work)} if such a class has called it. */
+    /** From now on, code runs as in {@link XidContext#job(Work)} if such a class has called it. */
     public static void recognize(Predicate<String> className) {
         runsJobs = className;
+    }
+
+    /** Says that the application has started. A write that is in no job, and will be refused later, now warns. */
+    public static void noteServing() {
+        Contextless.noteServing();
     }
 
     /**
@@ -39,9 +50,8 @@ public final class BackgroundJobs {
 
     /** Whether the current thread is running a job. */
     static boolean isRunning() {
-        Predicate<String> runner = runsJobs;
-        return runner != null && StackWalker.getInstance().walk(frames -> frames
-                .takeWhile(frame -> !leavesJob(frame)).anyMatch(frame -> runner.test(frame.getClassName())));
+        return StackWalker.getInstance().walk(frames -> frames.takeWhile(frame -> !leavesJob(frame))
+                .anyMatch(frame -> runsJobs.test(frame.getClassName()) || JOB_METHODS.contains(frame.getMethodName())));
     }
 
     /**

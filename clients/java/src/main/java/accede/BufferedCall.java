@@ -9,7 +9,6 @@ import io.grpc.Status.Code;
 import java.lang.System.Logger.Level;
 import java.util.ArrayList;
 import java.util.List;
-import java.util.Set;
 
 /**
  * A gRPC call under an XID. Its status, and the only message of a unary response, wait until no callback of the
@@ -17,8 +16,6 @@ import java.util.Set;
  */
 final class BufferedCall<Q, R> extends SimpleForwardingServerCall<Q, R> {
     private static final System.Logger LOG = System.getLogger(XidServerInterceptor.class.getName());
-    private static final Set<Code> SERVER_ERRORS = Set.of(Code.UNKNOWN, Code.INTERNAL, Code.UNAVAILABLE, Code.DATA_LOSS,
-            Code.DEADLINE_EXCEEDED, Code.UNIMPLEMENTED, Code.CANCELLED, Code.RESOURCE_EXHAUSTED);
 
     /** Shows a second interceptor the call that has asked for the permit. */
     static final Attributes.Key<BufferedCall<?, ?>> WITH_PERMIT = Attributes.Key.create(BufferedCall.class.getName());
@@ -166,7 +163,7 @@ final class BufferedCall<Q, R> extends SimpleForwardingServerCall<Q, R> {
             return true;
         }
         scope.finishRequest(false);
-        return failure.report(what, true);
+        return failure.report(what);
     }
 
     private void endIfDone() {
@@ -190,7 +187,7 @@ final class BufferedCall<Q, R> extends SimpleForwardingServerCall<Q, R> {
         scope.endRequest();
         scope.finishRequest(status.isOk());
         boolean stands = status.isOk() ? scope.rollBackReason() == null
-                : failure.report("responded with " + status.getCode(), SERVER_ERRORS.contains(status.getCode()));
+                : failure.report("responded with " + status.getCode());
         boolean isHarmless = !status.isOk() && scope.mayBeRepeated();
         String objection = isHarmless ? null : scope.rollBackReason();
         if (!stands) {

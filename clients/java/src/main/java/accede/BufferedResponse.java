@@ -23,7 +23,6 @@ final class BufferedResponse extends HttpServletResponseWrapper {
     private static final System.Logger LOG = System.getLogger(XidFilter.class.getName());
     private static final String CONTENT_ENCODING = "Content-Encoding";
     private static final int FAILED_DEPENDENCY = 424;
-    private static final int TOO_MANY_REQUESTS = 429;
 
     private enum State {
         BUFFERED,
@@ -103,7 +102,7 @@ final class BufferedResponse extends HttpServletResponseWrapper {
             if (state == State.BUFFERED) {
                 release(State.ENDED);
             } else if (!holds) {
-                failure.report("aborted its response", true);
+                failure.report("aborted its response");
             } else if (state == State.STREAMING) {
                 state = State.ENDED;
             }
@@ -136,8 +135,7 @@ final class BufferedResponse extends HttpServletResponseWrapper {
         int status = container.getStatus();
         boolean isSuccess = status < SC_BAD_REQUEST;
         scope.finishRequest(isSuccess);
-        boolean stands = isSuccess ? scope.rollBackReason() == null
-                : failure.report("responded with " + status, isRetried(status));
+        boolean stands = isSuccess ? scope.rollBackReason() == null : failure.report("responded with " + status);
         if (!stands && !container.isCommitted()) {
             // After work that was lost or left pending, the body only claims a success.
             boolean mayExplain = !isSuccess || !scope.hasFailedLate();
@@ -155,11 +153,6 @@ final class BufferedResponse extends HttpServletResponseWrapper {
         if (ending != null) {
             ending.run();
         }
-    }
-
-    /** Whether transports commonly repeat a request after this status. */
-    private static boolean isRetried(int status) {
-        return status >= SC_INTERNAL_SERVER_ERROR || status == SC_REQUEST_TIMEOUT || status == TOO_MANY_REQUESTS;
     }
 
     /** Notes that the connection to the caller has broken. */
@@ -202,7 +195,7 @@ final class BufferedResponse extends HttpServletResponseWrapper {
         lock.lock();
         try {
             scope.finishRequest(false);
-            if (!failure.report("failed", true) && state == State.BUFFERED && !container.isCommitted()) {
+            if (!failure.report("failed") && state == State.BUFFERED && !container.isCommitted()) {
                 replace(false);
             } else if (state == State.BUFFERED) {
                 mark(true);

@@ -6,7 +6,6 @@ import java.sql.Statement;
 import java.util.Collections;
 import java.util.Map;
 import java.util.WeakHashMap;
-import java.util.regex.Pattern;
 
 /**
  * Keeps a connection that bypasses the proxy from writing under an XID. Only the server knows what a function or a
@@ -18,8 +17,6 @@ abstract class BypassGuard {
     enum Treatment {
         /** It neither reads nor writes rows. */
         PASS,
-        /** It is a read that the guard would refuse, and runs without it. */
-        TRUST,
         GUARD,
         REFUSE,
     }
@@ -30,9 +27,6 @@ abstract class BypassGuard {
     private static final String COMPLAINT = "this connection bypasses accede proxy, so its writes would survive a"
             + " global rollback; connect to the proxy, use the connection inside XidContext.local, make it read-only"
             + " if it only reads, or upgrade the proxy";
-    /** Only decides whether a refusal blames the switch of {@link Checks}. */
-    private static final Pattern EVIDENT_WRITE =
-            Pattern.compile("(?i)\\s*(insert|update|delete|merge|truncate|create|alter|drop)\\b");
     private static final String SAVEPOINT = "SAVEPOINT accede_read";
     private static final Map<Connection, Server> SERVERS = Collections.synchronizedMap(new WeakHashMap<>());
 
@@ -69,15 +63,8 @@ abstract class BypassGuard {
         if (treatment == Treatment.PASS || server() == Server.STANDBY && !mayBePromoted(sql)) {
             return call.run();
         }
-        if (treatment == Treatment.REFUSE) {
+        if (treatment == Treatment.REFUSE || server() == Server.WRITABLE) {
             throw new SQLException(COMPLAINT, ProxySession.REFUSED);
-        }
-        if (server() == Server.WRITABLE && Checks.refuses("bypass", COMPLAINT)) {
-            boolean isWrite = EVIDENT_WRITE.matcher(sql).lookingAt();
-            throw new SQLException(isWrite ? COMPLAINT : Checks.explain(COMPLAINT), ProxySession.REFUSED);
-        }
-        if (treatment == Treatment.TRUST) {
-            return call.run();
         }
         // With a cursor, the rest of the query would run after the guard has ended.
         int fetchSize = statement.getFetchSize();

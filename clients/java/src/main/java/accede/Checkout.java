@@ -22,6 +22,7 @@ final class Checkout implements PendingWork {
     private static final Set<String> REFUSALS = Set.of("0A000", "25006");
     /** The SQLSTATEs after which a commit may or may not have happened, such as those of a broken connection. */
     private static final Pattern UNKNOWN_OUTCOME = Pattern.compile("08...|57P0.|40003");
+    private static final Pattern WRITE = SqlText.beginning("insert|update|delete|merge|replace|truncate");
 
     private final Connection connection;
     private final ProxySession proxy;
@@ -79,9 +80,10 @@ final class Checkout implements PendingWork {
                 if (current.xid != null && !proxy.isProxied() && !isClosed()) {
                     return proxy.execute(sql, statement, () -> proxy.guard().execute(sql, statement, call));
                 }
+                warnIfRefusedLater(current, sql);
                 return watch(sql, statement != null && proxy.isAutoCommit(), () -> proxy.execute(sql, statement, call));
             } catch (SQLException error) {
-                if (current.isClosed() && REFUSALS.contains(String.valueOf(error.getSQLState()))) {
+                if (current.isFinished() && REFUSALS.contains(String.valueOf(error.getSQLState()))) {
                     current.noteRefusal("a write");
                     current.late.reportRefusal("write");
                 }
@@ -114,15 +116,15 @@ final class Checkout implements PendingWork {
             if (Retry.isConflict(error)) {
                 scope.setConflict(true);
             } else if (canCommit && UNKNOWN_OUTCOME.matcher(String.valueOf(error.getSQLState())).matches()
-                    && !isOneSelect(sql)) {
+                    && !read(sql).isOne(SqlText.SELECT)) {
                 noteWrite();
             }
             throw error;
         }
     }
 
-    private boolean isOneSelect(String sql) {
-        return (proxy instanceof MySqlSession ? SqlText.ofMySql(sql) : SqlText.ofPostgreSql(sql)).isOne(SqlText.SELECT);
+    private SqlText read(String sql) {
+        return proxy instanceof MySqlSession ? SqlText.ofMySql(sql) : SqlText.ofPostgreSql(sql);
     }
 
     private void noteCommittedWrites() {
@@ -203,8 +205,25 @@ final class Checkout implements PendingWork {
     }
 
     private String valueWithoutXid(Scope current) {
-        boolean isLocal = current.isLocal() || allowsPlainWrites || container != null && container.isStarting();
+        boolean isImplied = current == Scope.NONE ? needsNoMark() || isInJob() : current.isLocal();
+        // Without the proxy, the capture would refuse local writes, which the application has not asked for.
+        boolean isLocal = isImplied && proxy.isProxied() || current.isExplicitlyLocal() || allowsPlainWrites;
         return isLocal ? ProxySession.LOCAL : ProxySession.NO_XID;
+    }
+
+    private boolean needsNoMark() {
+        return Contextless.isOrdinary() && !proxy.hasOwnDefault();
+    }
+
+    private boolean isInJob() {
+        return container != null && container.isStarting() || BackgroundJobs.isRunning();
+    }
+
+    private void warnIfRefusedLater(Scope current, String sql) {
+        if (current == Scope.NONE && Contextless.awaitsWarning() && proxy.isProxied() && needsNoMark()
+                && !allowsPlainWrites && read(sql).has(WRITE) && !isInJob()) {
+            Contextless.warn();
+        }
     }
 
     private void moveTo(Scope next) {

@@ -171,11 +171,6 @@ final class Coordinator {
             String refusal = answer.text("refusal");
             String message = (answer.text("message").isEmpty() ? "the request failed" : answer.text("message"))
                     + " (HTTP " + status + ")";
-            if (status == 404 && refusal.isEmpty() && (rpc == Rpc.ADD || rpc == Rpc.CLAIM)) {
-                message = "it has no actions and idempotency keys yet; upgrade it (HTTP 404)";
-            } else if (status == 404 && refusal.isEmpty() && rpc == Rpc.START_CALL) {
-                message = "it is too old for the caller's safety level; upgrade it (HTTP 404)";
-            }
             boolean isTransient =
                     refusal.isEmpty() ? status >= 500 || status == 429 : TRANSIENT_REFUSALS.contains(refusal);
             throw isTransient ? new IOException(message) : new Refused(message, refusal);

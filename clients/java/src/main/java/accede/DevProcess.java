@@ -23,8 +23,7 @@ record DevProcess(Process process, Answer addresses) {
         var command = new ProcessBuilder(binary.isEmpty() ? "accede" : binary, "dev", "--database", database,
                 "--mode", mode, "--listen", "127.0.0.1:0", "--proxy-listen", "127.0.0.1:0", "--json",
                 "--until-stdin-closes");
-        command.environment().keySet().removeIf(
-                name -> name.startsWith("ACCEDE_") && !name.equals(Checks.VARIABLE) && !name.equals(Safety.VARIABLE));
+        command.environment().keySet().removeIf(name -> name.startsWith("ACCEDE_"));
         Path log = Files.createTempFile("accede-dev", ".log");
         log.toFile().deleteOnExit();
         Process process;

@@ -1,13 +1,12 @@
 package accede;
 
 import java.util.Map;
-import java.util.Set;
 import java.util.concurrent.ConcurrentHashMap;
 
 /**
  * The global transactions in which one attempt of {@link Retry}, or a task of it, has called an action, a saga or a
- * service that may write, or at the {@link Safety} level has committed a write. Only their rollback takes that back, so
- * another attempt would add to it.
+ * service that may write, or has committed a write. Only their rollback takes that back, so another attempt would add
+ * to it.
  */
 final class Effects {
     private static final String REPEATED = "retry cannot repeat an attempt that has called an action, a saga or"
@@ -19,8 +18,6 @@ final class Effects {
     private final Effects outer = CURRENT.get();
     /** For each, why the attempt must not be repeated. */
     private final Map<Xid, String> transactions = new ConcurrentHashMap<>();
-    /** Those in which it has made such a call through a client that is not strict. */
-    private final Set<Xid> lenient = ConcurrentHashMap.newKeySet();
     /** The transaction in which another attempt may follow this one, once this has ended in a conflict. */
     private volatile Xid repeatedIn;
 
@@ -42,9 +39,7 @@ final class Effects {
     }
 
     static void noteCommittedWrite(Scope scope) {
-        if (Safety.isOn()) {
-            note(scope, REPEATED_WRITE);
-        }
+        note(scope, REPEATED_WRITE);
     }
 
     private static void note(Scope scope, String objection) {
@@ -63,16 +58,9 @@ final class Effects {
         }
     }
 
-    static void noteLenientCall(Scope scope) {
-        for (Effects attempt = CURRENT.get(); scope.xid != null && attempt != null; attempt = attempt.outer) {
-            attempt.lenient.add(scope.xid);
-        }
-    }
-
     static void noteRollBack(Xid xid) {
         for (Effects attempt = CURRENT.get(); attempt != null; attempt = attempt.outer) {
             attempt.transactions.remove(xid);
-            attempt.lenient.remove(xid);
         }
     }
 
@@ -80,12 +68,6 @@ final class Effects {
     String end(Xid xid) {
         // First, so that a task either sees this or is seen.
         repeatedIn = xid;
-        String objection = transactions.values().stream().findAny().orElse(null);
-        if (objection != null) {
-            return objection;
-        }
-        boolean isRefused = !lenient.isEmpty() && Checks.refuses("lenient call", "retry repeats an attempt that has"
-                + " called another service, whose writes then happen twice; call it outside retry");
-        return isRefused ? Checks.explain(REPEATED) : null;
+        return transactions.values().stream().findAny().orElse(null);
     }
 }

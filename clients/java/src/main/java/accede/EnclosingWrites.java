@@ -36,9 +36,8 @@ final class EnclosingWrites {
         }
         // It may write later, or a library may be holding its writes back, as MyBatis's batch executor does.
         if (USED.get().stream().anyMatch(checkout -> checkout.encloses(beganAt))) {
-            Checks.trip("enclosing transaction", subject + " was called inside a local transaction that began before"
-                    + " its global one, and could still fail afterwards; put @GlobalTransaction outside"
-                    + " @Transactional");
+            throw new IllegalStateException(subject + " was called inside a local transaction that began before its"
+                    + " global one, and could still fail afterwards; put @GlobalTransaction outside @Transactional");
         }
     }
 }

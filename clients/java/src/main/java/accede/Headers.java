@@ -43,13 +43,13 @@ final class Headers {
     }
 
     /**
-     * Returns the headers of one call, which at the {@link Safety} level has an id if it may write.
+     * Returns the headers of one call, which has an id if it may write.
      *
      * @param presentId the id that the request already has, or null. It is kept only if it is that of a call in flight,
      *     whose hook is then above this one and expects its echo
      */
     static Map<String, String> writeCall(Scope scope, boolean isSafeMethod, String presentId) {
-        if (scope.xid == null || isSafeMethod || !Safety.isOn()) {
+        if (scope.xid == null || isSafeMethod) {
             return write(scope);
         }
         var headers = new HashMap<>(write(scope));
@@ -64,7 +64,7 @@ final class Headers {
     }
 
     static void refuseLateCall(Scope scope, boolean isSafeMethod) {
-        if (scope.isClosed() && !isSafeMethod) {
+        if (scope.isFinished() && !isSafeMethod) {
             scope.noteRefusal("a call");
             throw new IllegalStateException("it is too late for a call in the global transaction " + scope.xid
                     + ", because " + scope.late.reportRefusal("call another service"));
@@ -93,6 +93,10 @@ final class Headers {
     static boolean passesOnAWrite(Scope scope, Function<String, Collection<String>> headers) {
         return scope.callId != null && headers.apply(WRITTEN).contains("1")
                 && includes(String.join(",", headers.apply(StrictCall.ID_HEADER)), onwardCallId(scope.callId));
+    }
+
+    static boolean hasXid(Function<String, List<String>> headers) {
+        return Stream.of(Xid.HEADER, Xid.SEATA_HEADER).map(headers).anyMatch(found -> !found.isEmpty());
     }
 
     static boolean hasNoContext(Function<String, List<String>> headers) {

@@ -24,10 +24,6 @@ final class HookedSources {
         OPEN.remove(pool);
     }
 
-    static synchronized boolean hasHadAny() {
-        return hasHadAny;
-    }
-
     /** Returns null in a process without a database. */
     static synchronized DataSource only(String transaction) {
         List<DataSource> open = List.copyOf(OPEN);

@@ -43,7 +43,7 @@ public final class Key<T> {
      * @param key 1 to 255 bytes, or null to run without a key
      * @param request what tells two requests apart, by the values of its fields
      * @throws IllegalArgumentException if the key is empty or too long, or the request is not plain data
-     * @throws IllegalStateException if the request is null, with all {@link Checks}
+     * @throws IllegalStateException if the request is null
      */
     public static <T> Key<T> of(String key, Object request, Class<T> result) {
         return of(key, request, (Type) result);
@@ -59,8 +59,8 @@ public final class Key<T> {
                     + " pass null to run without one");
         }
         if (request == null) {
-            Checks.trip("key without request", "an idempotency key has no request, so a different request with the"
-                    + " same key would get the first one's result; pass the values that tell two requests apart");
+            throw new IllegalStateException("an idempotency key has no request, so a different request with the same"
+                    + " key would get the first one's result; pass the values that tell two requests apart");
         }
         try {
             String content = Long.toUnsignedString(Digests.sha256(Contents.canonical(request)).getLong());
@@ -80,8 +80,8 @@ public final class Key<T> {
     }
 
     /**
-     * Returns a copy that only the coordinator remembers, for ten minutes by default. At the {@link Safety} level, a
-     * process without a database must say so with this.
+     * Returns a copy that only the coordinator remembers, for ten minutes by default. A process without a database
+     * must say so with this.
      */
     public Key<T> withoutDatabase() {
         return new Key<>(text, content, resultType, null, true);

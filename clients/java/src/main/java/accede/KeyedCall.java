@@ -29,7 +29,7 @@ final class KeyedCall<T, E extends Exception> {
         var digest = Digests.sha256("accede-key\0" + name + "\0" + key.text + (test == null ? "" : test.keySalt()));
         id = new UUID(digest.getLong(), digest.getLong());
         DataSource database = key.database != null || key.isWithoutDatabase ? key.database : HookedSources.only(name);
-        if (database == null && !key.isWithoutDatabase && Safety.isOn()) {
+        if (database == null && !key.isWithoutDatabase) {
             throw new IllegalStateException("transaction \"" + name + "\" has an idempotency key but no database, so a"
                     + " late duplicate would run again; pass an XidDataSource to Key.database, or accept that with"
                     + " Key.withoutDatabase");
@@ -110,9 +110,6 @@ final class KeyedCall<T, E extends Exception> {
             stored.insert(result.json());
             // The work of a joined transaction may be in a local one around it, which has yet to commit.
             scope.work().forEach(PendingWork::resultStored);
-        } else if (!key.isWithoutDatabase && HookedSources.hasHadAny()) {
-            scope.rollBackOnly("the idempotent transaction \"" + name + "\" began before the XidDataSource that should"
-                    + " keep its result was created; pass it to Key.database");
         }
     }
 

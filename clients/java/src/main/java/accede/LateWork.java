@@ -151,17 +151,17 @@ final class LateWork {
         }
     }
 
-    /** Whether a closed scope would be open without the switch of {@link Checks}. */
-    boolean isClosedByChecks() {
+    /** Whether this is a borrowed scope whose decision is unknown. */
+    private boolean isUndecidedAndBorrowed() {
         return scope.isBorrowed && !hasVerdict();
     }
 
     /** Precedes a new transaction. One that survived the rollback of a borrowed scope would surprise its caller. */
     void prepareToBegin(String subject) {
         await();
-        if (isClosedByChecks() && !(failedQuestion instanceof Coordinator.UnknownXid)) {
-            String reason = Checks.explain(subject + " began in a task that outlived XidContext.with; wait for the"
-                    + " task inside that call");
+        if (isUndecidedAndBorrowed() && !(failedQuestion instanceof Coordinator.UnknownXid)) {
+            String reason = subject + " began in a task that outlived XidContext.with; wait for the task inside that"
+                    + " call";
             scope.rollBackOnly(reason);
             throw RolledBackException.requested(scope.xid, reason, false);
         }
@@ -173,8 +173,8 @@ final class LateWork {
             return "its response has been released; use afterCommit";
         }
         String why = verdict.getNow(null);
-        if (isClosedByChecks()) {
-            why = Checks.explain("XidContext.with had returned; wait for the task inside that call");
+        if (isUndecidedAndBorrowed()) {
+            why = "XidContext.with had returned; wait for the task inside that call";
         } else if (why == null) {
             why = "it began before the decision, and could not wait for that in an open local transaction, a"
                     + " listener or an event loop; use afterCommit";

@@ -86,7 +86,7 @@ public final class Messages {
         }
         boolean canJoin = connection.isWrapperFor(Checkout.class);
         Scope scope = canJoin ? connection.unwrap(Checkout.class).awaitScope() : XidContext.awaitScope();
-        if (scope.isClosed()) {
+        if (scope.isFinished()) {
             throw new MessageException("it is too late for a message in the global transaction " + scope.xid
                     + ", because " + scope.late.reportRefusal("write a message"));
         }

@@ -29,6 +29,7 @@ final class MySqlSession implements ProxySession {
     private static final class Link {
         volatile String told = NO_XID;
         boolean isDirect;
+        boolean hasOwnDefault;
     }
 
     private final Connection physical;
@@ -53,6 +54,7 @@ final class MySqlSession implements ProxySession {
         var link = new Link();
         try (var statement = physical.createStatement(); var rows = statement.executeQuery("SHOW accede.xid")) {
             link.told = rows.next() ? rows.getString(1) : UNKNOWN;
+            link.hasOwnDefault = link.told.equals(LOCAL);
         } catch (SQLException error) {
             // The server's own answer is a syntax error.
             if (!"42000".equals(error.getSQLState())) {
@@ -102,6 +104,11 @@ final class MySqlSession implements ProxySession {
     @Override
     public boolean isProxied() {
         return !link.isDirect;
+    }
+
+    @Override
+    public boolean hasOwnDefault() {
+        return link.hasOwnDefault;
     }
 
     @Override

@@ -1,8 +1,6 @@
 package accede;
 
 import java.sql.SQLException;
-import java.util.Optional;
-import java.util.Set;
 import java.util.regex.Pattern;
 import org.postgresql.PGConnection;
 import org.postgresql.core.BaseConnection;
@@ -20,15 +18,6 @@ final class PostgreSqlGuard extends BypassGuard {
     private static final Pattern MAY_ESCAPE = SqlText.beginning("explain|declare");
     private static final Pattern ESCAPE = Pattern.compile("(?i)\\b(create|into|execute|hold)\\b");
     private static final Pattern WRITE = Pattern.compile("(?i)\\b(insert|update|delete|merge|truncate)\\b");
-    private static final Pattern LOCKING = Pattern.compile("\\bfor\\s+(no\\s+key\\s+|key\\s+)?(update|share)\\b");
-    private static final Pattern INTO = Pattern.compile("\\binto\\b");
-    /** A word or a quoted name before a parenthesis. Its group has the dot of a qualified name too. */
-    private static final Pattern CALL = Pattern.compile("((?:\\.\\s*+)?(?:[\\w$\\x{80}-\\x{10ffff}]++|\"\"))\\s*+\\(");
-    /** Keywords, and built-in functions and types that cannot write. */
-    private static final Set<String> HARMLESS = Set.of(("select from join on using where and or not in exists any all"
-            + " some array row values as by when then else case between like ilike is distinct limit offset lateral"
-            + " cast coalesce nullif greatest least now lower upper length abs trim char varchar numeric decimal"
-            + " timestamp").split(" "));
 
     private final PostgreSqlSession session;
 
@@ -58,18 +47,8 @@ final class PostgreSqlGuard extends BypassGuard {
         if (text == SqlText.UNKNOWN || text.has(BORDER) || text.has(SETTING) && ACCESS_MODE.matcher(sql).find()) {
             return Treatment.REFUSE;
         }
-        Optional<String> outline = SqlText.outlineOfPostgreSql(sql);
-        if (text.has(MAY_ESCAPE) && ESCAPE.matcher(outline.orElse(sql)).find()) {
-            return Treatment.REFUSE;
-        }
-        boolean onlyLocks = text.isOne(SqlText.SELECT) && outline.filter(PostgreSqlGuard::onlyLocks).isPresent();
-        return onlyLocks && !Checks.areOn() ? Treatment.TRUST : Treatment.GUARD;
-    }
-
-    /** Whether a query locks rows, which a read-only transaction cannot, and calls no function that could write. */
-    private static boolean onlyLocks(String outline) {
-        return LOCKING.matcher(outline).find() && !INTO.matcher(outline).find()
-                && CALL.matcher(outline).results().allMatch(call -> HARMLESS.contains(call.group(1)));
+        boolean escapes = text.has(MAY_ESCAPE) && ESCAPE.matcher(SqlText.outlineOfPostgreSql(sql).orElse(sql)).find();
+        return escapes ? Treatment.REFUSE : Treatment.GUARD;
     }
 
     @Override

@@ -6,6 +6,7 @@ import java.util.Collections;
 import java.util.Map;
 import java.util.Objects;
 import java.util.WeakHashMap;
+import java.util.regex.Pattern;
 import org.postgresql.core.BaseConnection;
 import org.postgresql.core.BaseStatement;
 import org.postgresql.core.QueryExecutor;
@@ -18,6 +19,7 @@ final class PostgreSqlSession implements ProxySession {
     /** The same for {@code accede.reads}, which the login and each {@code SET accede.xid} set to {@link #WAIT}. */
     private static final Map<BaseConnection, String> TOLD_READS = Collections.synchronizedMap(new WeakHashMap<>());
     private static final String WAIT = "wait";
+    private static final Pattern OWN_DEFAULT = Pattern.compile("accede\\.xid(=|%3[Dd])(required|local)");
 
     /**
      * Plain JDBC would send BEGIN first if auto-commit is off, after which the application could no longer set the
@@ -33,10 +35,12 @@ final class PostgreSqlSession implements ProxySession {
     private static final String WRITTEN = "accede.written";
 
     private final BaseConnection physical;
+    private final String url;
     private String lastWritten;
 
     PostgreSqlSession(Connection connection) throws SQLException {
         physical = connection.unwrap(BaseConnection.class);
+        url = physical.getMetaData().getURL();
         lastWritten = physical.getParameterStatus(WRITTEN);
     }
 
@@ -71,6 +75,12 @@ final class PostgreSqlSession implements ProxySession {
     @Override
     public boolean isProxied() {
         return "on".equals(physical.getParameterStatus("accede.proxy"));
+    }
+
+    /** Looks at the URL, because in held mode the proxy takes the setting off the session. */
+    @Override
+    public boolean hasOwnDefault() {
+        return OWN_DEFAULT.matcher(url).find();
     }
 
     boolean isOnStandby() {

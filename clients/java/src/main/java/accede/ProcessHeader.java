@@ -16,13 +16,17 @@ final class ProcessHeader {
     /** A test compares it with pom.xml. A jar's manifest would be lost where a service merges its jars. */
     private static final String VERSION = "0.2.0";
     private static final int MAX_NAME_LENGTH = 100;
+    /** On the clock of {@link System#nanoTime}. The first client loads this class. */
+    private static final long LOADED_AT = System.nanoTime();
 
-    private final String constantFields = "library=java&version=" + VERSION + "&safety=" + (Safety.isOn() ? 1 : 0)
-            + "&name=" + encode(cut(serviceName())) + "&host=" + encode(host())
+    private final String identity = "&name=" + encode(cut(serviceName())) + "&host=" + encode(host())
             + "&pid=" + ProcessHandle.current().pid();
 
     String value() {
-        return constantFields + "&uptime_ms=" + TimeUnit.NANOSECONDS.toMillis(System.nanoTime() - Safety.LOADED_AT);
+        String optOuts = OptOuts.list();
+        return "library=java&version=" + VERSION
+                + (optOuts.isEmpty() ? "&safety=1" : "&safety=0&opted_out=" + encode(optOuts))
+                + identity + "&uptime_ms=" + TimeUnit.NANOSECONDS.toMillis(System.nanoTime() - LOADED_AT);
     }
 
     private static String encode(String text) {

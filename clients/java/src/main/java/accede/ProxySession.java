@@ -2,7 +2,6 @@ package accede;
 
 import java.sql.Connection;
 import java.sql.SQLException;
-import java.sql.SQLFeatureNotSupportedException;
 import java.sql.Statement;
 import java.util.Set;
 
@@ -22,17 +21,9 @@ interface ProxySession {
     /** The answers to that for which the local transaction is pending work. */
     Set<String> PENDING_STATES = Set.of("written", "failed");
 
+    /** Takes a connection that has no {@link #foreignKind}. */
     static ProxySession of(Connection connection) throws SQLException {
-        ShardingSphere.refuse(connection);
-        if (isPostgreSql(connection)) {
-            return new PostgreSqlSession(connection);
-        }
-        if (isMySql(connection)) {
-            return new MySqlSession(connection);
-        }
-        throw new SQLFeatureNotSupportedException(connection.getMetaData().getDatabaseProductName() + " cannot join a"
-                + " global transaction; an XidDataSource needs PostgreSQL, MySQL or MariaDB behind accede proxy",
-                REFUSED);
+        return isPostgreSql(connection) ? new PostgreSqlSession(connection) : new MySqlSession(connection);
     }
 
     /** Names the database or the driver if it can never join, whatever its settings are. Otherwise returns null. */
@@ -74,6 +65,9 @@ interface ProxySession {
     boolean hasBeenTold(String value);
 
     boolean isProxied();
+
+    /** Whether the login has said what becomes of writes without an XID, as {@code accede.xid=required} does. */
+    boolean hasOwnDefault();
 
     /** Returns what must run the statements under an XID, unless the connection leads to the proxy. */
     BypassGuard guard();

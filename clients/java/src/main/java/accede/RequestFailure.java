@@ -34,19 +34,12 @@ final class RequestFailure {
      * Takes a failure of the finished scope, such as "responded with 503". Returns whether the caller may see it.
      * Otherwise the response must be replaced by one that transports do not retry.
      */
-    boolean report(String failure, boolean isServerError) {
+    boolean report(String failure) {
         if (isExcused || scope.mayBeRepeated() || !scope.hasWritten()) {
             return true;
         }
         String event = request + " wrote, and then " + failure;
         String reason = scope.isMarked() ? event : event + "; if that is safe to repeat, call XidContext.safeToRepeat";
-        if (!isServerError && scope.rollBackReason() == null) {
-            if (!Checks.refuses("error after a write", event + ", so a caller that allows this status commits the"
-                    + " write; refuse a request before it writes")) {
-                return true;
-            }
-            reason = Checks.explain(reason);
-        }
         scope.rollBackOnly(reason);
         if (isRolledBack == null) {
             isRolledBack = rollBack(reason);

@@ -80,7 +80,7 @@ final class Retry {
                     throw error;
                 }
                 boolean isWorthIt = isConflict(error)
-                        && scope.rollBackReason() == null && !scope.isClosed() && end - System.nanoTime() > pause;
+                        && scope.rollBackReason() == null && !scope.isFinished() && end - System.nanoTime() > pause;
                 if (!isWorthIt || !attempt.canRestart() || !sleep(pause)) {
                     throw error;
                 }

@@ -46,7 +46,7 @@ public final class ReturnedWork {
                 : Optional.of(name + " returned work that would run after its transaction; do it inside");
     }
 
-    /** Returns the work with a check of its result. Unfinished work may deliberately be outside the transaction. */
+    /** Returns the work with a check of its result. */
     static <T, E extends Exception> Work<T, E> checking(String name, Work<T, E> work) {
         return () -> {
             T result = work.run();
@@ -64,8 +64,7 @@ public final class ReturnedWork {
             }
             if (XidContext.scope().rollBackReason() == null) {
                 // In this order, so that a future which fails in between is seen by one of them.
-                unfinished(name, result).filter(complaint -> Checks.refuses("returned work", complaint))
-                        .map(Checks::explain).ifPresent(XidContext::rollBackOnly);
+                unfinished(name, result).ifPresent(XidContext::rollBackOnly);
                 if (result instanceof Future<?> future && hasFailed(readable(future))) {
                     XidContext.rollBackOnly(name + " returned a future that had failed; wait for it to get its error");
                 }

@@ -16,10 +16,21 @@ import java.util.function.UnaryOperator;
  * passes its hooks on.
  */
 final class Scope {
-    /** In no transaction. A database with {@code accede.xid=required} refuses its writes. */
+    /** That of code without a context, which {@link Contextless} judges. */
     static final Scope NONE = new Scope(null, null, null, null, false);
     /** Deliberately outside any transaction. */
-    static final Scope LOCAL = new Scope(null, null, null, null, false);
+    static final Scope LOCAL = outside(Mark.EXPLICIT, null);
+    /** That of a job which was not called in any other scope. */
+    static final Scope JOB = outside(Mark.IMPLIED, null);
+
+    /** Why a scope without an XID may write. */
+    private enum Mark {
+        NONE,
+        /** It is a job or an ordinary request. On a connection that bypasses the proxy, this mark has no effect. */
+        IMPLIED,
+        /** The application has asked for {@link XidContext#local(Work)}. */
+        EXPLICIT,
+    }
 
     /** Null outside a transaction. Such a scope keeps no work, hooks or reason. */
     final Xid xid;
@@ -42,8 +53,10 @@ final class Scope {
     private final Set<Object> unansweredCalls = new HashSet<>();
     /** The transaction that a local scope has stepped out of, or null. */
     private Scope enclosing;
-    /** Whether this is local only by default, for a method such as GET. */
-    private boolean isSafeRequest;
+    private Mark mark = Mark.NONE;
+    /** Whether this is local only by default, and its reads must not wait while its request is running. */
+    private boolean isHurried;
+    private Runnable onEndOfRequest = () -> { };
     private boolean hasWritten;
     /** Whether a commit hook was registered after the scope had finished, as in a released stream. */
     private boolean hasLateCommitHook;
@@ -66,6 +79,15 @@ final class Scope {
         this.callId = callId;
         this.client = client;
         this.isBorrowed = isBorrowed;
+        if (xid != null) {
+            Contextless.noteXid();
+        }
+    }
+
+    private static Scope outside(Mark mark, Accede client) {
+        var scope = new Scope(null, null, null, client, false);
+        scope.mark = mark;
+        return scope;
     }
 
     /** Returns the scope of a transaction that this process has begun. */
@@ -73,20 +95,29 @@ final class Scope {
         return new Scope(xid, timeLeft, null, client, false);
     }
 
-    /** Returns the scope of a request. Without an XID, it is like {@link #LOCAL}. */
+    /** Returns the scope of a request under an XID. */
     static Scope ofRequest(Xid xid, Duration timeLeft, String callId, Accede client) {
         var scope = new Scope(xid, timeLeft, callId, client, false);
         scope.isRequestRunning = true;
         return scope;
     }
 
-    static Scope ofOrdinaryRequest(Accede client, boolean isSafeMethod) {
-        Scope scope = ofRequest(null, null, null, client);
-        scope.isSafeRequest = isSafeMethod;
+    static Scope ofOrdinaryRequest(Accede client, boolean isHurried) {
+        Scope scope = outside(Mark.IMPLIED, client);
+        scope.isRequestRunning = true;
+        scope.isHurried = isHurried;
         return scope;
     }
 
-    /** Returns a borrowed scope. Until the decision is known, it closes only under the switch of {@link Checks}. */
+    /** Returns the scope of a request whose writes are refused, even in a job or before the process's first XID. */
+    static Scope ofUnmarkedRequest(boolean mayHaveLostXid) {
+        Scope scope = outside(Mark.NONE, null);
+        if (mayHaveLostXid) {
+            scope.onEndOfRequest = Contextless.noteLostRequest();
+        }
+        return scope;
+    }
+
     static Scope borrowing(Xid xid, Accede client) {
         return new Scope(xid, null, null, client, true);
     }
@@ -100,19 +131,23 @@ final class Scope {
         if (xid == null) {
             return enclosing == null ? LOCAL : this;
         }
-        var scope = new Scope(null, null, null, null, false);
+        Scope scope = outside(Mark.EXPLICIT, null);
         scope.enclosing = this;
         return scope;
     }
 
     /** Whether reads may wait for undecided writers. Inside a transaction, local ones would wait for their own XID. */
     boolean readsWait() {
-        return enclosing == null ? !isSafeRequest || !isRequestRunning : enclosing.isOver();
+        return enclosing == null ? !isHurried || !isRequestRunning : enclosing.isOver();
     }
 
     /** Whether the current thread makes ordinary writes in this scope. */
     boolean isLocal() {
-        return this == NONE ? BackgroundJobs.isRunning() : xid == null;
+        return this == NONE ? Contextless.isOrdinary() || BackgroundJobs.isRunning() : mark != Mark.NONE;
+    }
+
+    boolean isExplicitlyLocal() {
+        return mark == Mark.EXPLICIT;
     }
 
     /** Whether a transaction's block or request has ended completely, so that what remains is {@link LateWork}. */
@@ -127,7 +162,7 @@ final class Scope {
 
     /** Whether work that starts now belongs to this scope's transaction, or is too late for it but must not escape. */
     boolean isJoinable() {
-        return xid != null && (!isClosed() || isRequestRunning);
+        return xid != null && (!isFinished || isRequestRunning);
     }
 
     /** Whether this open scope serves a transaction that was begun elsewhere. */
@@ -137,17 +172,12 @@ final class Scope {
 
     void endRequest() {
         isRequestRunning = false;
+        onEndOfRequest.run();
     }
 
+    /** Whether its code is done. Writes are then refused, because they would come too late for the decision. */
     boolean isFinished() {
         return isFinished;
-    }
-
-    /** Whether writes are refused, because they would come too late for the decision. */
-    boolean isClosed() {
-        return isFinished && (!isBorrowed || late.hasVerdict() || Checks.refuses("leaked task", "a task used"
-                + " transaction " + xid + " after XidContext.with had returned, which may be too late for the"
-                + " decision; wait for the task inside that call"));
     }
 
     /** Returns null unless the scope is rollback-only. */
@@ -284,14 +314,13 @@ final class Scope {
 
     /** Called when the scope's code has succeeded. */
     void checkConflict() {
-        String complaint = "a local transaction met a deadlock or a serialization failure and was not repeated, so its"
-                + " work is missing; let the error through, or use XidContext.retry";
-        if (hasConflict && rollBackReason == null && Checks.refuses("caught conflict", complaint)) {
-            rollBackOnly(Checks.explain(complaint));
+        if (hasConflict && rollBackReason == null) {
+            rollBackOnly("a local transaction met a deadlock or a serialization failure and was not repeated, so its"
+                    + " work is missing; let the error through, or use XidContext.retry");
         }
     }
 
-    /** Has the work checked when the scope finishes. Returns false if the scope has no XID or is closed. */
+    /** Has the work checked when the scope finishes. Returns false if the scope has no XID or is finished. */
     boolean track(PendingWork item) {
         if (xid == null || !detached.admit(item)) {
             return false;
@@ -300,7 +329,7 @@ final class Scope {
             if (!isFinished) {
                 work.add(item);
             }
-            return !isClosed();
+            return !isFinished;
         }
     }
 
@@ -314,11 +343,10 @@ final class Scope {
         PendingWork running = () -> subject + " was still running in another thread; wait for that thread";
         if (!track(running)) {
             noteRefusal(subject);
-            String complaint = subject + " was called " + (xid == null ? "outside a transaction"
+            throw new IllegalStateException(subject + " was called " + (xid == null ? "outside a transaction"
                     : "after the code of transaction " + xid + " had returned or its request had responded")
                     + ", so nothing would cancel it; call it inside one, not from the handler of another action, and"
-                    + " check that this thread has not lost it";
-            throw new IllegalStateException(late.isClosedByChecks() ? Checks.explain(complaint) : complaint);
+                    + " check that this thread has not lost it");
         }
         try {
             EnclosingWrites.refuse(subject, beganAt, changedEarlier);

@@ -50,8 +50,8 @@ public final class StrictCall {
 
     /**
      * Returns the headers to send. Without a context, they keep the called service from making ordinary writes.
-     * Unless the HTTP method is safe, {@link XidContext#retry} no longer repeats the current attempt, and at the
-     * {@link Safety} level the headers have a new id. So get them for each call, above any hidden retries.
+     * Unless the HTTP method is safe, {@link XidContext#retry} no longer repeats the current attempt, and the
+     * headers have a new id. So get them for each call, above any hidden retries.
      *
      * @throws IllegalStateException if it is too late for the transaction, unless the HTTP method is safe
      */
@@ -119,14 +119,13 @@ public final class StrictCall {
     }
 
     private String describeUnread() {
-        String complaint = "the response to the call " + name + " was not read to its end, so its service may still"
-                + " fail; read all of it inside the transaction";
-        return awaitsBody() && Checks.refuses("unread body", complaint) ? Checks.explain(complaint) : null;
+        return !awaitsBody() ? null : "the response to the call " + name + " was not read to its end, so its service"
+                + " may still fail; read all of it inside the transaction";
     }
 
     /**
-     * Applies the {@link Checks} to an HTTP response, before the call is ended. If the call may write, its success must
-     * confirm the XID and the id, and a body that may be a stream is pending work until {@link #bodyEnded}.
+     * Checks an HTTP response, before the call is ended. If the call may write, its success must confirm the XID and
+     * the id, and a body that may be a stream is pending work until {@link #bodyEnded}.
      *
      * @param headers returns the values of a response header, separated by commas, or null
      * @throws IllegalStateException if the response is refused, which makes the transaction roll back
@@ -170,7 +169,7 @@ public final class StrictCall {
                     + " let gateways pass the x-accede headers, or make the call inside XidContext.local";
         }
         String echo = Objects.requireNonNullElse(headers.apply(ID_HEADER), "");
-        boolean isEchoed = id == null ? !Safety.isOn() || !echo.isEmpty() : id.isEmpty() || Headers.includes(echo, id);
+        boolean isEchoed = id == null ? !echo.isEmpty() : id.isEmpty() || Headers.includes(echo, id);
         return isEchoed ? null : "the call " + name + " succeeded without confirming its id in " + ID_HEADER + ", so it"
                 + " may have run twice; upgrade the called service's package, and let gateways pass the x-accede-"
                 + " headers";
@@ -178,12 +177,10 @@ public final class StrictCall {
 
     /** Takes the headers of a success. Returns why the transaction now rolls back, or null. */
     String confirm(UnaryOperator<String> headers) {
-        String complaint = scope.xid == null ? null : describeUnconfirmed(headers);
-        if (complaint == null || !Checks.refuses("unconfirmed call", complaint)) {
-            return null;
+        String refusal = scope.xid == null ? null : describeUnconfirmed(headers);
+        if (refusal != null) {
+            XidContext.rollBackOnly(scope, refusal);
         }
-        String refusal = Checks.explain(complaint);
-        XidContext.rollBackOnly(scope, refusal);
         return refusal;
     }
 
@@ -214,11 +211,9 @@ public final class StrictCall {
     /** Ends the call. It can still fail afterward, for example while its body is read. */
     public void succeeded() {
         if (hasFailedAfterWrite && scope.xid != null) {
-            String complaint = "the call " + name + " wrote, and then failed with a status that is allowed, so a commit"
-                    + " keeps its write; have that service refuse a request before it writes";
-            if (Checks.refuses("allowed error after a write", complaint)) {
-                XidContext.rollBackOnly(scope, Checks.explain(complaint));
-            }
+            XidContext.rollBackOnly(scope, "the call " + name + " wrote, and then failed with a status that is"
+                    + " allowed, so a commit would keep its write; have that service refuse a request before it"
+                    + " writes");
         }
         scope.untrack(inFlight);
     }

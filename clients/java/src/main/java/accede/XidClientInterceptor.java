@@ -22,9 +22,9 @@ public final class XidClientInterceptor implements ClientInterceptor {
     /** The error codes that do not roll back, or null if this interceptor is not strict. */
     private final Set<Code> allowed;
 
-    /** Creates an interceptor that is {@link #strict} at the {@link Safety} level, and otherwise {@link #lenient}. */
+    /** Creates an interceptor that is {@link #strict}. */
     public XidClientInterceptor() {
-        this(Safety.isOn() ? Set.of() : null);
+        this(Set.of());
     }
 
     /** Creates an interceptor that is {@link #strict}, and allows these codes. */
@@ -33,12 +33,12 @@ public final class XidClientInterceptor implements ClientInterceptor {
     }
 
     private XidClientInterceptor(Set<Code> allowed) {
-        Safety.requireKnownLevel();
         this.allowed = allowed;
     }
 
     /** Returns an interceptor that leaves failures to the caller, unless the called service is rollback-only. */
     public static XidClientInterceptor lenient() {
+        OptOuts.note("XidClientInterceptor.lenient");
         return new XidClientInterceptor((Set<Code>) null);
     }
 
@@ -57,10 +57,8 @@ public final class XidClientInterceptor implements ClientInterceptor {
         ClientCall<Q, R> call = next.newCall(method, options);
         if (allowed != null) {
             Headers.refuseLateCall(scope, method.isSafe());
-            Effects.note(scope);
-        } else {
-            Effects.noteLenientCall(scope);
         }
+        Effects.note(scope);
         boolean addsNothing = scope.xid == null && (allowed == null || scope.isLocal());
         return addsNothing ? call : new SimpleForwardingClientCall<>(call) {
             @Override

@@ -33,8 +33,8 @@ public final class XidContext {
     /**
      * Runs the work in the given transaction, or in none if {@code xid} is null.
      *
-     * @throws RolledBackException if the work returned after {@link #rollBackOnly} or, with all checks, before an inner
-     *     transaction in another thread, and no enclosing call or request can report that
+     * @throws RolledBackException if the work returned after {@link #rollBackOnly} or before an inner transaction
+     *     in another thread, and no enclosing call or request can report that
      */
     public static <T, E extends Exception> T with(Xid xid, Work<T, E> work) throws E {
         Scope outer = ownScope();
@@ -52,8 +52,7 @@ public final class XidContext {
         } finally {
             scope.finishUnchecked();
             // The caller may still wait for that thread before it decides.
-            scope.describePending(InnerTransaction.class).filter(problem -> Checks.refuses("unfinished inner", problem))
-                    .map(Checks::explain).ifPresent(scope::rollBackOnly);
+            scope.describePending(InnerTransaction.class).ifPresent(scope::rollBackOnly);
             scope.end();
             OutcomePoller.watch(scope);
             objection = scope.rollBackReason();
@@ -83,8 +82,8 @@ public final class XidContext {
     }
 
     /**
-     * Runs work whose writes belong to no global transaction. They pass {@code accede.xid=required}, and their commit
-     * waits for rows that are undecided. The caller's transaction resumes afterward.
+     * Runs work whose writes belong to no global transaction, so they survive the rollback of the caller's, which
+     * resumes afterward. Their commit waits for rows that are undecided.
      */
     public static <T, E extends Exception> T local(Work<T, E> work) throws E {
         return in(scope().local(), work);
@@ -96,10 +95,23 @@ public final class XidContext {
     }
 
     /**
+     * Runs work that nothing else gives a context, such as a scheduled job or a queue's worker. Without a context, it
+     * runs as in {@link #local(Work)}. Any context is kept, so a job that is called inside a transaction joins it.
+     */
+    public static <T, E extends Exception> T job(Work<T, E> work) throws E {
+        return ownScope() == Scope.NONE ? in(Scope.JOB, work) : work.run();
+    }
+
+    /** Runs the action in the current context, or else as in {@link #local(Action)}. */
+    public static <E extends Exception> void job(Action<E> action) throws E {
+        job(action.asWork());
+    }
+
+    /**
      * Runs the work, and again after SQLSTATE 40001 or 40P01, until the transaction's deadline, or for ten seconds
      * without one. The work must begin and end its own local transaction, and call no action and, through a strict
-     * client, nothing that may write, or it is not repeated. At the {@link Safety} level, neither is an attempt that
-     * has committed a write to the global transaction.
+     * client, nothing that may write, or it is not repeated. Neither is an attempt that has committed a write to the
+     * global transaction.
      */
     public static <T, E extends Exception> T retry(Work<T, E> work) throws E {
         return Retry.run(work);
@@ -194,7 +206,7 @@ public final class XidContext {
     /** Returns the current thread's context, for a framework that has callbacks before and after a task. */
     public static Snapshot capture() {
         Scope scope = ownScope();
-        return new Snapshot(scope == Scope.NONE && scope.isLocal() ? Scope.LOCAL : scope,
+        return new Snapshot(scope == Scope.NONE && BackgroundJobs.isRunning() ? Scope.JOB : scope,
                 HeldLock.current(), Effects.current());
     }
 
@@ -245,7 +257,7 @@ public final class XidContext {
             this.effects = effects;
         }
 
-        /** Whether the thread was neither in a transaction nor in {@link XidContext#local(Work)}. */
+        /** Whether the thread had no context: it was in no transaction, request, job or {@code local}. */
         public boolean isEmpty() {
             return scope == Scope.NONE;
         }

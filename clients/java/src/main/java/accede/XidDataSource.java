@@ -13,21 +13,24 @@ import javax.sql.DataSource;
 /**
  * A data source in which each statement joins the transaction of the thread that executes it, even if its connection
  * was obtained before that transaction began. It needs the PostgreSQL JDBC driver, Connector/J or MariaDB Connector/J,
- * connected to {@code accede proxy}.
+ * connected to {@code accede proxy}. Another kind of database, such as H2, works as usual without an XID, and refuses
+ * each statement under one.
  */
 public final class XidDataSource implements DataSource, Closeable {
     /** A framework that hands out only the wrapper, never the pool itself. */
     public interface Container {
-        /** Whether statements in no transaction count as {@link XidContext#local(Work)}, as migrations need. */
+        /** Whether statements run as in {@link XidContext#job(Work)}, as migrations need. */
         boolean isStarting();
 
         /** Called in the committing thread after each local commit. */
         void committed();
     }
 
+    private static final String NEEDS_PROXY = "an XidDataSource needs PostgreSQL, MySQL or MariaDB behind accede proxy";
+
     private final DataSource source;
     private final Container container;
-    /** Null unless this is a {@link #member}. */
+    /** How the refusal of a database that cannot join ends. */
     private final String advice;
 
     /** Wraps a pool or another data source. */
@@ -37,8 +40,7 @@ public final class XidDataSource implements DataSource, Closeable {
 
     /** Wraps a data source for a framework's integration, such as the Spring Boot starter. */
     public XidDataSource(DataSource source, Container container) {
-        this(source, container, null);
-        Safety.requireKnownLevel();
+        this(source, container, NEEDS_PROXY);
         HookedSources.add(this.source);
     }
 
@@ -50,13 +52,13 @@ public final class XidDataSource implements DataSource, Closeable {
     }
 
     /**
-     * For a framework's integration: wraps one of the data sources among which this one routes. The member may be of a
-     * kind that cannot join, such as H2. It then works as usual without an XID, and refuses each statement under one.
+     * For a framework's integration: wraps a data source that is never the default database of idempotency keys, such
+     * as a member of a router, or one for migrations.
      *
-     * @param advice how that refusal ends
+     * @param advice how the refusal of a statement under an XID ends, if the database is of a kind that cannot join
      */
-    public XidDataSource member(DataSource member, String advice) {
-        return new XidDataSource(member, container, Objects.requireNonNull(advice));
+    public static XidDataSource auxiliary(DataSource source, Container container, String advice) {
+        return new XidDataSource(source, container, Objects.requireNonNull(advice));
     }
 
     @Override
@@ -91,7 +93,7 @@ public final class XidDataSource implements DataSource, Closeable {
 
     private Connection wrap(Connection connection, Runnable leaveGate) throws SQLException {
         try {
-            String foreign = advice == null ? null : ProxySession.foreignKind(connection);
+            String foreign = ProxySession.foreignKind(connection);
             if (foreign == null) {
                 return XidConnection.wrap(connection, container, leaveGate);
             }
@@ -112,8 +114,8 @@ public final class XidDataSource implements DataSource, Closeable {
      */
     public boolean canJoin() throws SQLException {
         try (var connection = source.getConnection()) {
-            return (ProxySession.isPostgreSql(connection) || ProxySession.isMySql(connection))
-                    && ProxySession.of(connection).isProxied();
+            ShardingSphere.refuse(connection);
+            return ProxySession.foreignKind(connection) == null && ProxySession.of(connection).isProxied();
         }
     }
 

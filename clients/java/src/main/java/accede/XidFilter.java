@@ -13,7 +13,9 @@ import jakarta.servlet.http.HttpServletRequest;
 import jakarta.servlet.http.HttpServletResponse;
 import java.io.IOException;
 import java.util.Collections;
+import java.util.List;
 import java.util.Objects;
+import java.util.function.Function;
 
 /**
  * Runs each request in the transaction that its headers name, or in none. It responds with 400 if a header is malformed
@@ -21,7 +23,7 @@ import java.util.Objects;
  *
  * <p>Under an XID it holds the response until the application is done, and replaces a success by 424 if the request's
  * work is not all in the transaction. A stream of events, or a body over 1 MiB, is released early, and later writes
- * are refused. A request that writes, and then throws or responds with a 5xx, 408 or 429, rolls the transaction back.
+ * are refused. A request that writes, and then throws or responds with an error, rolls the transaction back.
  * The 424 of a request that is rollback-only keeps the application's body.
  * A request that repeats a call which may have written gets 424, and does not reach the application.
  *
@@ -53,7 +55,7 @@ public final class XidFilter implements Filter {
         return localByDefault(true);
     }
 
-    /** Returns a copy with that option on or off. It defaults to on only at the {@link Safety} level. */
+    /** Returns a copy with that option on or off. It is on by default. Off, such a request cannot write. */
     public XidFilter localByDefault(boolean isOn) {
         return new XidFilter(admission.localByDefault(isOn));
     }
@@ -63,15 +65,48 @@ public final class XidFilter implements Filter {
         return new XidFilter(admission.with(Objects.requireNonNull(accede)));
     }
 
+    /**
+     * For a framework's integration: returns a filter for the front of the chain. The filters between that one and
+     * this one then run as in {@link XidContext#job(Work)}. Register both for the same requests.
+     */
+    public Filter vanguard() {
+        return this::filterAround;
+    }
+
+    private void filterAround(ServletRequest request, ServletResponse response, FilterChain chain)
+            throws IOException, ServletException {
+        if (XidContext.ownScope() != Scope.NONE) {
+            chain.doFilter(request, response);
+            return;
+        }
+        var http = (HttpServletRequest) request;
+        Scope scope = admission.around(headersOf(http), isSafe(http));
+        XidContext.swap(scope);
+        try {
+            chain.doFilter(request, response);
+        } finally {
+            XidContext.swap(Scope.NONE);
+            scope.endRequest();
+        }
+    }
+
+    private static Function<String, List<String>> headersOf(HttpServletRequest request) {
+        return name -> Collections.list(request.getHeaders(name));
+    }
+
+    private static boolean isSafe(HttpServletRequest request) {
+        return Headers.SAFE_METHODS.contains(request.getMethod());
+    }
+
     @Override
     public void doFilter(ServletRequest request, ServletResponse response, FilterChain chain)
             throws IOException, ServletException {
         DispatcherType type = request.getDispatcherType();
-        if (type == DispatcherType.ERROR && admission.isLocalByDefault() && request.getAttribute(EXCHANGE) == null) {
-            filterIn(Scope.LOCAL, request, response, chain);
+        if (type == DispatcherType.ERROR) {
+            filterAround(request, response, chain);
             return;
         }
-        // A forward or include stays on its thread, which may have begun a transaction since. An error page is in none.
+        // A forward or include stays on its thread, which may have begun a transaction since.
         if (type != DispatcherType.REQUEST && type != DispatcherType.ASYNC) {
             chain.doFilter(request, response);
             return;
@@ -83,8 +118,7 @@ public final class XidFilter implements Filter {
         }
         Scope scope;
         try {
-            scope = admission.admit(name -> Collections.list(http.getHeaders(name)),
-                    Headers.SAFE_METHODS.contains(http.getMethod()), Actions.exist());
+            scope = admission.admit(headersOf(http), isSafe(http), Actions.exist());
         } catch (IllegalArgumentException refused) {
             BufferedResponse.sendText((HttpServletResponse) response, HttpServletResponse.SC_BAD_REQUEST,
                     refused.getMessage());
@@ -94,7 +128,7 @@ public final class XidFilter implements Filter {
             var exchange = new Exchange(scope, http, (HttpServletResponse) response);
             request.setAttribute(EXCHANGE, exchange);
             // Without the handler, the response is that of any request that is rollback-only.
-            boolean mayRun = Headers.SAFE_METHODS.contains(http.getMethod()) || exchange.permit.take();
+            boolean mayRun = isSafe(http) || exchange.permit.take();
             exchange.dispatch(AsyncRequest.wrap(http, exchange), exchange.response, mayRun ? chain : NO_HANDLER);
             return;
         }
@@ -108,7 +142,7 @@ public final class XidFilter implements Filter {
             chain.doFilter(request, response);
         } finally {
             XidContext.swap(outer);
-            if (scope.isLocal() && request.isAsyncStarted()) {
+            if (request.isAsyncStarted()) {
                 request.getAsyncContext().addListener(new EndOfRequest(scope));
             } else {
                 scope.endRequest();

@@ -32,12 +32,9 @@ public final class XidHttpClient extends HttpClient {
     /** The error statuses that do not roll back, or null if this client is not strict. */
     private final Set<Integer> allowed;
 
-    /**
-     * Wraps a client, which is {@link #strict} at the {@link Safety} level, and otherwise {@link #lenient}. On Java 21
-     * or later, close that client, not the wrapper.
-     */
+    /** Wraps a client so that it is {@link #strict}. On Java 21 or later, close that client, not the wrapper. */
     public XidHttpClient(HttpClient client) {
-        this(client, Safety.isOn() ? Set.of() : null);
+        this(client, Set.of());
     }
 
     /** Wraps a client so that it is {@link #strict}, and allows these statuses. */
@@ -46,13 +43,13 @@ public final class XidHttpClient extends HttpClient {
     }
 
     private XidHttpClient(HttpClient client, Set<Integer> allowed) {
-        Safety.requireKnownLevel();
         this.client = Objects.requireNonNull(client);
         this.allowed = allowed;
     }
 
     /** Wraps a client, and leaves failures to the caller, unless the called service is rollback-only. */
     public static XidHttpClient lenient(HttpClient client) {
+        OptOuts.note("XidHttpClient.lenient");
         return new XidHttpClient(client, (Set<Integer>) null);
     }
 
@@ -77,7 +74,7 @@ public final class XidHttpClient extends HttpClient {
             return request;
         }
         if (allowed == null && !isSafe) {
-            Effects.noteLenientCall(XidContext.scope());
+            Effects.note(XidContext.scope());
         }
         boolean hasXid = own.containsKey(Xid.HEADER);
         var copy = HttpRequest.newBuilder(

@@ -46,7 +46,7 @@ public final class XidServerInterceptor implements ServerInterceptor {
         return localByDefault(true);
     }
 
-    /** Returns a copy with that option on or off. It defaults to on only at the {@link Safety} level. */
+    /** Returns a copy with that option on or off. It is on by default. Off, such a call cannot write. */
     public XidServerInterceptor localByDefault(boolean isOn) {
         return new XidServerInterceptor(admission.localByDefault(isOn));
     }
@@ -72,17 +72,7 @@ public final class XidServerInterceptor implements ServerInterceptor {
             return new ServerCall.Listener<>() { };
         }
         if (scope.xid == null) {
-            Executor inScope = part -> XidContext.in(scope, () -> {
-                part.run();
-                return null;
-            });
-            return new Listener<Q>(inScope, last -> {
-                try {
-                    inScope.execute(last);
-                } finally {
-                    scope.endRequest();
-                }
-            }).start(() -> next.startCall(call, headers));
+            return startWithoutXid(scope, () -> next.startCall(call, headers));
         }
         var buffered = new BufferedCall<>(scope, call);
         Metadata onward = scope.callId == null ? headers
@@ -92,6 +82,26 @@ public final class XidServerInterceptor implements ServerInterceptor {
                 last -> threads.execute(() -> buffered.runLastPart(last)))
                 .start(() -> buffered.takePermit() ? next.startCall(buffered, onward)
                         : new ServerCall.Listener<>() { });
+    }
+
+    private static <Q> Listener<Q> startWithoutXid(Scope scope, Work<ServerCall.Listener<Q>, RuntimeException> create) {
+        Executor inScope = part -> XidContext.in(scope, () -> {
+            part.run();
+            return null;
+        });
+        try {
+            return new Listener<Q>(inScope, last -> {
+                try {
+                    inScope.execute(last);
+                } finally {
+                    scope.endRequest();
+                }
+            }).start(create);
+        } catch (Throwable failure) {
+            // No callback follows.
+            scope.endRequest();
+            throw failure;
+        }
     }
 
     /** Runs the callbacks of one call in their order on other threads, because the first waits for the permit. */

@@ -47,8 +47,9 @@ public class Office {
         };
     }
 
+    /** Adds a customer. */
     @JmsListener(destination = "customers")
-    String register(String email) {
+    public String register(String email) {
         jdbc.update("INSERT INTO customer (email) VALUES (?)", email);
         return "registered";
     }

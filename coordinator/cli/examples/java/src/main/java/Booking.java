@@ -14,10 +14,7 @@ import java.time.Duration;
 import java.util.Map;
 import javax.sql.DataSource;
 
-/**
- * The booking service: books a room and charges the wallet service, in one global transaction. Run it with
- * {@code ACCEDE_SAFETY=1}.
- */
+/** The booking service: books a room and charges the wallet service, in one global transaction. */
 public final class Booking {
     /** The address is that of {@code accede proxy}. */
     private static final DataSource POOL = Database.open("postgres://postgres@127.0.0.1:6544/booking");

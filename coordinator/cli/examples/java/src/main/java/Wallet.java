@@ -6,7 +6,7 @@ import java.sql.SQLException;
 import java.util.EnumSet;
 import javax.sql.DataSource;
 
-/** The wallet service: keeps the guests' balances. Run it with {@code ACCEDE_SAFETY=1}. */
+/** The wallet service: keeps the guests' balances. */
 public final class Wallet {
     /** The address is that of {@code accede proxy}. */
     private static final DataSource POOL = Database.open("postgres://postgres@127.0.0.1:6543/wallet");

@@ -3,19 +3,22 @@ package accede.spring;
 import accede.Accede;
 import accede.Actions;
 import accede.BackgroundJobs;
-import accede.Safety;
+import accede.OptOuts;
 import accede.XidDataSource;
 import accede.XidFilter;
 import jakarta.servlet.DispatcherType;
+import jakarta.servlet.Filter;
 import java.lang.System.Logger.Level;
 import org.springframework.aop.Advisor;
 import org.springframework.aop.config.AopConfigUtils;
 import org.springframework.beans.factory.ObjectProvider;
+import org.springframework.beans.factory.annotation.Qualifier;
 import org.springframework.beans.factory.annotation.Value;
 import org.springframework.beans.factory.config.BeanDefinition;
 import org.springframework.beans.factory.config.ConfigurableListableBeanFactory;
 import org.springframework.beans.factory.support.BeanDefinitionRegistry;
 import org.springframework.boot.autoconfigure.AutoConfiguration;
+import org.springframework.boot.autoconfigure.condition.ConditionalOnBean;
 import org.springframework.boot.autoconfigure.condition.ConditionalOnClass;
 import org.springframework.boot.autoconfigure.condition.ConditionalOnMissingBean;
 import org.springframework.boot.autoconfigure.condition.ConditionalOnProperty;
@@ -28,6 +31,7 @@ import org.springframework.context.annotation.ImportBeanDefinitionRegistrar;
 import org.springframework.context.annotation.Lazy;
 import org.springframework.context.annotation.Role;
 import org.springframework.core.Ordered;
+import org.springframework.core.PriorityOrdered;
 import org.springframework.core.env.Environment;
 import org.springframework.core.type.AnnotationMetadata;
 import org.springframework.util.function.SingletonSupplier;
@@ -141,7 +145,9 @@ public final class AccedeAutoConfiguration {
     /** Spring creates this before any ordinary bean, so it also makes the settings that hold for the whole process. */
     @Bean
     static EarlyBeans accedeEarlyBeans(@Value(ENVIRONMENT) Environment environment) {
-        Safety.raise("accede.safety", AccedeProperties.of(environment).safety());
+        if (!AccedeProperties.of(environment).deferAfterCommit()) {
+            OptOuts.note("accede.defer-after-commit=false");
+        }
         BackgroundJobs.recognize(BackgroundWork::runsJobs);
         return new EarlyBeans();
     }
@@ -178,6 +184,22 @@ public final class AccedeAutoConfiguration {
             bean.setDispatcherTypes(DispatcherType.REQUEST, DispatcherType.ASYNC, DispatcherType.ERROR);
             bean.setOrder(ORDER);
             return bean;
+        }
+
+        /** Not beside an application's own filter, which may leave out requests that have an XID. */
+        @Bean
+        @ConditionalOnBean(name = "accedeFilter")
+        FilterRegistrationBean<Filter> accedeVanguard(
+                @Qualifier("accedeFilter") FilterRegistrationBean<XidFilter> own) {
+            var bean = new First();
+            bean.setFilter(own.getFilter().vanguard());
+            bean.setDispatcherTypes(DispatcherType.REQUEST, DispatcherType.ASYNC, DispatcherType.ERROR);
+            bean.setOrder(Ordered.HIGHEST_PRECEDENCE);
+            return bean;
+        }
+
+        /** Precedes even the filters that have the highest precedence. */
+        private static final class First extends FilterRegistrationBean<Filter> implements PriorityOrdered {
         }
 
         @Bean

@@ -12,7 +12,6 @@ import org.springframework.util.ClassUtils;
  * The settings under {@code accede}.
  *
  * @param coordinator the coordinator's addresses, separated by commas
- * @param safety the safety level, which can only raise that of the environment
  * @param undoWait how long a transaction that rolls back waits until its rows are restored
  * @param strict whether a request without an XID is refused, unless its method is safe
  * @param localByDefault whether a request without an XID may write
@@ -23,7 +22,6 @@ import org.springframework.util.ClassUtils;
  */
 record AccedeProperties(
         String coordinator,
-        @DefaultValue("0") String safety,
         Duration undoWait,
         boolean strict,
         @DefaultValue("true") boolean localByDefault,

@@ -11,11 +11,13 @@ final class BackgroundWork {
     }
 
     /**
-     * Whether a class calls scheduled methods or message listeners. Spring's containers for JMS, Kafka, RabbitMQ and
-     * Redis share only their name.
+     * Whether a class starts the application, prepares a test, or calls scheduled methods or message listeners.
+     * Spring's containers for JMS, Kafka, RabbitMQ and Redis share only their name.
      */
     static boolean runsJobs(String className) {
-        return className.equals("org.springframework.scheduling.support.ScheduledMethodRunnable")
+        return className.equals("org.springframework.boot.SpringApplication")
+                || className.equals("org.springframework.test.context.TestContextManager")
+                || className.equals("org.springframework.scheduling.support.ScheduledMethodRunnable")
                 || className.startsWith("org.springframework.scheduling.config.Task$")
                 || className.equals("org.springframework.data.redis.stream.StreamPollTask")
                 || className.startsWith("org.quartz.")

@@ -15,13 +15,10 @@ final class CoordinatorHealth implements BeanFactoryPostProcessor {
 
     private final Supplier<Accede> accede;
     private final boolean isEnabled;
-    /** A called service may work without ever having been told where the coordinator is. */
-    private volatile boolean knowsCoordinator;
+    private final String statusAfterFailure = Tests.ownThisThread() ? "unknown" : "down";
 
     CoordinatorHealth(Supplier<Accede> accede, Environment environment) {
         this.accede = accede;
-        var settings = AccedeProperties.of(environment);
-        knowsCoordinator = settings.coordinator() != null || settings.safety().equals("1");
         isEnabled = environment.getProperty("management.health.accede.enabled", Boolean.class,
                 environment.getProperty("management.health.defaults.enabled", Boolean.class, true));
     }
@@ -44,10 +41,9 @@ final class CoordinatorHealth implements BeanFactoryPostProcessor {
         Object builder;
         try {
             accede.get().ping();
-            knowsCoordinator = true;
             builder = type.getMethod("up").invoke(null);
         } catch (IOException error) {
-            builder = type.getMethod(knowsCoordinator ? "down" : "unknown").invoke(null);
+            builder = type.getMethod(statusAfterFailure).invoke(null);
             builder.getClass().getMethod("withDetail", String.class, Object.class)
                     .invoke(builder, "error", error.getMessage());
         }

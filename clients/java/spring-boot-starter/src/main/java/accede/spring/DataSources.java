@@ -25,7 +25,7 @@ import org.springframework.jdbc.datasource.lookup.AbstractRoutingDataSource;
 import org.springframework.util.ClassUtils;
 import org.springframework.util.ReflectionUtils;
 
-/** Hooks each data source bean, and fails the start-up if one of them cannot join a transaction. */
+/** Hooks each data source bean, and fails a server's start-up if one of them cannot join a transaction. */
 final class DataSources implements BeanPostProcessor, SmartInitializingSingleton {
     private static final System.Logger LOG = System.getLogger(DataSources.class.getName());
     private static final boolean HAS_SPRING_JDBC = ClassUtils.isPresent(
@@ -37,6 +37,7 @@ final class DataSources implements BeanPostProcessor, SmartInitializingSingleton
     /** The beans that are hooked or deliberately outside. */
     private final Set<Object> handled = Collections.synchronizedSet(Collections.newSetFromMap(new IdentityHashMap<>()));
     private final List<Runnable> checks = new ArrayList<>();
+    private final boolean isInTest = Tests.ownThisThread();
     private boolean hasStarted;
 
     DataSources(ConfigurableListableBeanFactory beans, AccedeProperties settings, XidDataSource.Container container) {
@@ -45,20 +46,30 @@ final class DataSources implements BeanPostProcessor, SmartInitializingSingleton
         this.container = container;
     }
 
+    /** Liquibase migrates while it is initialized. */
+    @Override
+    public Object postProcessBeforeInitialization(Object bean, String name) {
+        return Migrations.hook(bean, source -> isHandled(source) ? source
+                : XidDataSource.auxiliary(source, container, "run migrations outside it"));
+    }
+
     @Override
     public Object postProcessAfterInitialization(Object bean, String name) {
         // The target of a scoped proxy is a bean of its own.
         if (!(bean instanceof DataSource source) || bean instanceof ScopedObject) {
             return bean;
         }
-        if (settings.outsideDataSources().contains(name) || isOnlyForMigrations(name) || isHandled(source)) {
+        if (settings.outsideDataSources().contains(name) || isHandled(source)) {
             handled.add(bean);
+            return bean;
+        }
+        if (isOnlyForMigrations(name)) {
             return bean;
         }
         if (DynamicRouter.canHook(source)) {
             var router = new DynamicRouter(source, name, container,
                     (member, memberName) -> settings.outsideDataSources().contains(memberName) || isHandled(member));
-            checkSoon(() -> router.withDefaultMember(DataSources::check));
+            checkSoon(() -> router.withDefaultMember(this::check));
             handled.add(router.proxy);
             return router.proxy;
         }
@@ -138,7 +149,7 @@ final class DataSources implements BeanPostProcessor, SmartInitializingSingleton
         checks.clear();
     }
 
-    private static void check(String name, XidDataSource source) {
+    private void check(String name, XidDataSource source) {
         boolean canJoin;
         try {
             canJoin = source.canJoin();
@@ -150,10 +161,16 @@ final class DataSources implements BeanPostProcessor, SmartInitializingSingleton
             LOG.log(Level.WARNING, "cannot check that the data source \"{0}\" leads to accede proxy: {1}", name, error);
             return;
         }
-        if (!canJoin) {
-            throw new IllegalStateException("the data source \"" + name + "\" does not lead to accede proxy,"
-                    + " so its writes would survive a global rollback. Point it at the proxy, or accept that with"
-                    + " accede.outside-data-sources=" + name);
+        if (canJoin) {
+            return;
         }
+        String complaint = "the data source \"" + name + "\" does not lead to accede proxy, so it cannot join a global"
+                + " transaction. Point it at the proxy, or accept that its writes survive a rollback with"
+                + " accede.outside-data-sources=" + name;
+        // A test or a batch job may never have an XID. Under one, its connections refuse to write.
+        if (!isInTest && beans.getRegisteredScope("request") != null) {
+            throw new IllegalStateException(complaint);
+        }
+        LOG.log(Level.WARNING, complaint);
     }
 }

@@ -32,17 +32,18 @@ final class DynamicRouter {
     private final String name;
     /** Takes a member and its name. */
     private final BiPredicate<DataSource, String> needsNoHook;
-    /** Makes the router, and none of its members, the default database of idempotency keys. */
-    private final XidDataSource whole;
+    private final XidDataSource.Container container;
     private final Map<Method, MethodHandle> inherited = new ConcurrentHashMap<>();
 
     DynamicRouter(DataSource router, String name, XidDataSource.Container container,
             BiPredicate<DataSource, String> needsNoHook) {
         this.router = router;
         this.name = name;
+        this.container = container;
         this.needsNoHook = needsNoHook;
         proxy = (DataSource) Proxies.intercepting(router, this::intercept);
-        whole = new XidDataSource(proxy, container);
+        // This makes the router, and none of its members, the default database of idempotency keys.
+        new XidDataSource(proxy, container);
     }
 
     /** Whether this is such a router, and its {@code getConnection} can run on a proxy, whose fields are empty. */
@@ -67,7 +68,7 @@ final class DynamicRouter {
         }
         String memberName = nameOf(member);
         if (!needsNoHook.test(member, memberName)) {
-            action.accept(memberName, whole.member(member, ""));
+            action.accept(memberName, hook(member, memberName));
         }
     }
 
@@ -85,9 +86,12 @@ final class DynamicRouter {
             return result;
         }
         String memberName = nameOf(member);
-        return needsNoHook.test(member, memberName) ? member : whole.member(member, "use the data source inside"
-                + " XidContext.local, or accept that its writes survive a rollback with accede.outside-data-sources="
-                + memberName);
+        return needsNoHook.test(member, memberName) ? member : hook(member, memberName);
+    }
+
+    private XidDataSource hook(DataSource member, String memberName) {
+        return XidDataSource.auxiliary(member, container, "use the data source inside XidContext.local, or accept"
+                + " that its writes survive a rollback with accede.outside-data-sources=" + memberName);
     }
 
     /** Does what {@code super.getConnection} would do in the second proxy's class. */

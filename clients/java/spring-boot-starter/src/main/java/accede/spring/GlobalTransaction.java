@@ -10,8 +10,7 @@ import java.lang.annotation.Target;
 /**
  * Runs a bean's method, or each method of a bean, in {@link accede.Accede#transaction}. It applies outside
  * {@code @Transactional}, so the local transaction commits first. Any exception rolls back, checked or not. As with
- * {@code @Transactional}, a call from the same bean bypasses it. The start warns of such a call, or fails with
- * {@code ACCEDE_SAFETY=1}.
+ * {@code @Transactional}, a call from the same bean bypasses it. Such a call fails the start.
  */
 @Documented
 @Inherited

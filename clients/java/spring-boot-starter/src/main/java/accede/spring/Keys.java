@@ -1,7 +1,6 @@
 package accede.spring;
 
 import accede.Key;
-import accede.Safety;
 import java.lang.reflect.Method;
 import java.util.Arrays;
 import java.util.Map;
@@ -81,7 +80,7 @@ final class Keys {
             throw MethodChecks.refusal(method, "has an idempotency key, but no data source is the primary one; name"
                     + " the one for its result with the attribute database");
         }
-        if (primary == null && Safety.isOn()) {
+        if (primary == null) {
             throw MethodChecks.refusal(method, "has an idempotency key but no database, so a late duplicate would run"
                     + " again; add a data source, or accept that with database = GlobalTransaction.NO_DATABASE");
         }

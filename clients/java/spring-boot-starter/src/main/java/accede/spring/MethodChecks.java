@@ -1,12 +1,10 @@
 package accede.spring;
 
 import accede.Call;
-import accede.Checks;
 import accede.ReturnedWork;
 import java.lang.reflect.Method;
 import java.lang.reflect.Modifier;
 import java.util.List;
-import java.util.Optional;
 import java.util.concurrent.CompletionStage;
 import java.util.concurrent.Future;
 import java.util.function.Predicate;
@@ -25,11 +23,8 @@ final class MethodChecks {
     }
 
     static IllegalStateException refusal(Method method, String complaint) {
-        return new IllegalStateException(about(method, complaint));
-    }
-
-    private static String about(Method method, String complaint) {
-        return method.getDeclaringClass().getSimpleName() + "." + method.getName() + " " + complaint;
+        return new IllegalStateException(
+                method.getDeclaringClass().getSimpleName() + "." + method.getName() + " " + complaint);
     }
 
     /** Checks those of a bean's methods to which {@link GlobalTransaction} applies. */
@@ -45,9 +40,7 @@ final class MethodChecks {
             if (global != null && !global.key().isEmpty()) {
                 requireIntercepted(type, method, "its idempotency key");
             } else if (global != null || coversAll && method.getModifiers() == (Modifier.PUBLIC | Modifier.FINAL)) {
-                // The caller may always be in a transaction, or make the call through an injected proxy.
-                bypassOf(type, method, "its @GlobalTransaction", isHarmless)
-                        .ifPresent(complaint -> Checks.trip(method.toString(), about(method, complaint)));
+                requireIntercepted(type, method, "its @GlobalTransaction", isHarmless);
             }
         }
     }
@@ -69,18 +62,19 @@ final class MethodChecks {
 
     /** Takes what a call would lose if it missed the bean's proxy. */
     static void requireIntercepted(Class<?> type, Method method, String lost) {
-        bypassOf(type, method, lost, caller -> false).ifPresent(complaint -> {
-            throw refusal(method, complaint);
-        });
+        requireIntercepted(type, method, lost, caller -> false);
     }
 
-    private static Optional<String> bypassOf(Class<?> type, Method method, String lost, Predicate<String> isHarmless) {
+    private static void requireIntercepted(Class<?> type, Method method, String lost, Predicate<String> isHarmless) {
         if (!isOverridable(method)) {
-            return Optional.of("would lose " + lost + ", because it " + NOT_OVERRIDABLE);
+            throw refusal(method, "would lose " + lost + ", because it " + NOT_OVERRIDABLE);
         }
-        return SelfCalls.callersOf(type, method).stream().filter(isHarmless.negate()).findFirst()
-                .map(caller -> "is called by " + caller + " in its own class, which bypasses Spring's proxy and would"
-                        + " lose " + lost + "; move one of them to another bean");
+        for (String caller : SelfCalls.callersOf(type, method)) {
+            if (!isHarmless.test(caller)) {
+                throw refusal(method, "is called by " + caller + " in its own class, which bypasses Spring's proxy"
+                        + " and would lose " + lost + "; move one of them to another bean");
+            }
+        }
     }
 
     private static boolean isOverridable(Method method) {

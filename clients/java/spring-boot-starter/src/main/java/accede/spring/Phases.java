@@ -1,6 +1,7 @@
 package accede.spring;
 
 import accede.Accede;
+import accede.BackgroundJobs;
 import accede.Work;
 import accede.XidContext;
 import java.time.Duration;
@@ -23,9 +24,9 @@ final class Phases implements SmartLifecycle, ApplicationListener<AvailabilityCh
         return !hasCreatedBeans || Thread.currentThread() == startingThread;
     }
 
-    /** Runs code that captures the thread's context. The start has none, but counts as local. */
+    /** Runs code that captures the thread's context. The start has none, but counts as a job. */
     <T> T inCallersContext(Work<T, RuntimeException> capture) {
-        return isStarting() && XidContext.capture().isEmpty() ? XidContext.local(capture) : capture.run();
+        return isStarting() ? XidContext.job(capture) : capture.run();
     }
 
     /** Spring Boot announces this after the listeners of {@code ApplicationReadyEvent}, which often seed data. */
@@ -33,6 +34,9 @@ final class Phases implements SmartLifecycle, ApplicationListener<AvailabilityCh
     public void onApplicationEvent(AvailabilityChangeEvent<ReadinessState> event) {
         if (event.getState() == ReadinessState.ACCEPTING_TRAFFIC && Thread.currentThread() == startingThread) {
             startingThread = null;
+            if (!Tests.ownThisThread()) {
+                BackgroundJobs.noteServing();
+            }
         }
     }
 

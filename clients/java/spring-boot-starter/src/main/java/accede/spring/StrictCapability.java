@@ -1,6 +1,5 @@
 package accede.spring;
 
-import accede.Checks;
 import accede.StrictCall;
 import accede.Xid;
 import accede.XidContext;
@@ -102,7 +101,6 @@ public final class StrictCapability implements Capability {
         attempt.status = response.status();
         attempt.hiddenFailure = null;
         attempt.mayHaveWritten = StrictCall.mayHaveWritten(method, headers(response));
-        attempt.reportsWrites = response.headers().containsKey("x-accede-written");
         attempt.isRollbackOnly = response.headers().containsKey(StrictCall.ROLLBACK_ONLY_HEADER);
         return checked(attempt.call, request, response);
     }
@@ -253,7 +251,6 @@ public final class StrictCapability implements Capability {
         private String hiddenFailure = "no request sent, as when the call is blocked";
         private boolean isRollbackOnly;
         private boolean mayHaveWritten;
-        private boolean reportsWrites;
 
         Attempt(StrictCall call) {
             this.call = call;
@@ -267,17 +264,10 @@ public final class StrictCapability implements Capability {
         }
 
         void checkRepeat() {
-            if (!mayHaveWritten) {
-                return;
-            }
-            // Without a response, that is the only error which Feign retries.
-            String failure = (status == 0 ? "an IOException" : "status " + status) + where()
-                    + ", and was repeated although it may have written";
-            // A response that says nothing about writes often comes from a gateway.
-            if (status == 0 || reportsWrites || isRollbackOnly) {
-                call.failed(failure);
-            } else if (Checks.refuses("repeated call", "a Feign call failed with " + failure)) {
-                call.failed(Checks.explain(failure));
+            if (mayHaveWritten) {
+                // Without a response, that is the only error which Feign retries.
+                call.failed((status == 0 ? "an IOException" : "status " + status) + where()
+                        + ", and was repeated although it may have written");
             }
         }
 

@@ -1,6 +1,5 @@
 package accede.spring;
 
-import accede.Checks;
 import accede.StrictCall;
 import accede.Work;
 import java.io.FilterInputStream;
@@ -34,9 +33,7 @@ final class WatchedStream extends FilterInputStream {
             return;
         }
         try {
-            // A mere warning is not worth waiting for a slow body.
-            if (!Checks.areOn()
-                    || body.run().readNBytes(StrictCall.MAX_HELD_BYTES + 1).length <= StrictCall.MAX_HELD_BYTES) {
+            if (body.run().readNBytes(StrictCall.MAX_HELD_BYTES + 1).length <= StrictCall.MAX_HELD_BYTES) {
                 call.bodyEnded();
             }
         } catch (IOException | RuntimeException broken) {

@@ -19,7 +19,6 @@ import java.util.UUID;
 import java.util.function.BiConsumer;
 import org.junit.jupiter.api.AfterEach;
 import org.junit.jupiter.api.BeforeEach;
-import org.junit.jupiter.api.Tag;
 import org.junit.jupiter.api.Test;
 import org.springframework.context.annotation.AnnotationConfigApplicationContext;
 import org.springframework.http.HttpMethod;
@@ -28,9 +27,8 @@ import org.springframework.http.client.reactive.JdkClientHttpConnector;
 import org.springframework.web.client.RestTemplate;
 import org.springframework.web.reactive.function.client.WebClient;
 
-@Tag("level")
 @SuppressWarnings("removal")
-class SafetyStarterTest {
+class CallIdsStarterTest {
     private final Peer peer = new Peer();
     private final AnnotationConfigApplicationContext app = new AnnotationConfigApplicationContext();
     private RestTemplate rest;

@@ -1,6 +1,4 @@
-import static java.nio.charset.StandardCharsets.UTF_8;
 import static org.junit.jupiter.api.Assertions.assertEquals;
-import static org.junit.jupiter.api.Assertions.assertFalse;
 import static org.junit.jupiter.api.Assertions.assertThrows;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
@@ -12,13 +10,8 @@ import accede.StrictCall;
 import accede.XidClientInterceptor;
 import accede.XidContext;
 import accede.XidDataSource;
-import accede.XidFilter;
 import accede.XidHttpClient;
-import accede.XidServerInterceptor;
 import com.zaxxer.hikari.HikariDataSource;
-import jakarta.servlet.http.HttpServlet;
-import jakarta.servlet.http.HttpServletRequest;
-import jakarta.servlet.http.HttpServletResponse;
 import java.net.URI;
 import java.net.http.HttpClient;
 import java.net.http.HttpRequest;
@@ -33,16 +26,13 @@ import java.util.Set;
 import java.util.UUID;
 import java.util.concurrent.atomic.AtomicInteger;
 import javax.sql.DataSource;
-import org.junit.jupiter.api.Tag;
 import org.junit.jupiter.api.Test;
-import org.junit.jupiter.api.function.Executable;
 import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.EnumSource;
 import org.junit.jupiter.params.provider.ValueSource;
 import org.postgresql.ds.PGSimpleDataSource;
 
-@Tag("level")
-class SafetyTest {
+class DefaultsTest {
     private static final Accede ACCEDE = Support.ACCEDE;
     private static final HttpClient PLAIN = HttpClient.newBuilder().version(HttpClient.Version.HTTP_1_1).build();
 
@@ -55,63 +45,39 @@ class SafetyTest {
         client.send(request("POST", url), BodyHandlers.discarding());
     }
 
-    private static void runProcess(Class<?> main, Map<String, String> variables) throws Exception {
-        var command = new ProcessBuilder(ProcessHandle.current().info().command().orElseThrow(),
-                "-XX:TieredStopAtLevel=1", "-cp", System.getProperty("java.class.path"), main.getName());
-        command.environment().putAll(variables);
-        var process = command.redirectErrorStream(true).start();
-        String output = new String(process.getInputStream().readAllBytes(), UTF_8);
-        assertEquals(0, process.waitFor(), output);
-    }
-
-    static final class UnknownLevel {
-        public static void main(String[] arguments) {
-            for (Executable constructor : List.<Executable>of(Accede::builder, XidFilter::new, XidFilter::strict,
-                    XidServerInterceptor::new, XidClientInterceptor::lenient,
-                    () -> XidHttpClient.strict(HttpClient.newHttpClient()),
-                    () -> new XidDataSource(new PGSimpleDataSource()))) {
-                assertEquals("\"2\" is not a level that this version knows; set ACCEDE_SAFETY to 1, or upgrade Accede",
-                        assertThrows(IllegalStateException.class, constructor).getMessage());
-            }
-        }
-    }
-
-    @Test
-    void unknownLevelStopsTheFirstConstructor() throws Exception {
-        runProcess(UnknownLevel.class, Map.of("ACCEDE_SAFETY", "2"));
-    }
-
     static final class WithoutDatabase {
-        public static void main(String[] arguments) {
-            String refusal = assertThrows(IllegalStateException.class, () -> Key.of("17", null)).getMessage();
-            assertFalse(refusal.contains("ACCEDE_CHECKS"), refusal);
+        public static void main(String[] arguments) throws Exception {
+            String version = Files.readString(Path.of(System.getProperty("repository"), "clients/java/pom.xml"))
+                    .split("</?version>")[1];
             try (var relay = new Relay()) {
                 var key = Key.of(UUID.randomUUID().toString(), "tea");
-                refusal = assertThrows(IllegalStateException.class,
-                        () -> relay.client.transaction("order", key, () -> { })).getMessage();
-                Support.assertContains("Key.database, or accept that with Key.withoutDatabase", refusal);
+                Support.assertFails("Key.database, or accept that with Key.withoutDatabase",
+                        () -> relay.client.transaction("order", key, () -> { }));
                 assertEquals(List.of(), relay.calls);
                 relay.client.transaction("order", key.withoutDatabase(), () -> { });
-                Support.assertContains("&name=a%26b+" + "c".repeat(96) + "&", relay.process);
+                Support.assertContains("library=java&version=" + version + "&safety=1&name=a%26b+" + "c".repeat(96)
+                        + "&host=", relay.process);
+                XidHttpClient.lenient(PLAIN);
+                XidClientInterceptor.lenient();
+                relay.client.transaction("empty", () -> { });
+                Support.assertContains("&safety=0&opted_out=XidClientInterceptor.lenient%2CXidHttpClient.lenient&",
+                        relay.process);
             }
         }
     }
 
     @Test
-    void keyNeedsItsRequestAndADatabaseWhateverTheSwitchSays() throws Exception {
-        runProcess(WithoutDatabase.class,
-                Map.of("ACCEDE_CHECKS", "warn", "OTEL_SERVICE_NAME", "a&b " + "c".repeat(200)));
+    void keyNeedsADatabaseAndOnlyAnOptionOptsOut() throws Exception {
+        Support.runProcess(WithoutDatabase.class,
+                Map.of("ACCEDE_SAFETY", "2", "ACCEDE_CHECKS", "warn", "OTEL_SERVICE_NAME", "a&b " + "c".repeat(200)));
     }
 
     @Test
-    void callsToTheCoordinatorDescribeTheProcess() throws Exception {
-        String version = Files.readString(Path.of(System.getProperty("repository"), "clients/java/pom.xml"))
-                .split("</?version>")[1];
+    void callsToTheCoordinatorDescribeTheProcess() {
         try (var relay = new Relay()) {
             relay.client.transaction("empty", () -> { });
-            assertTrue(relay.process.matches("library=java&version=" + version + "&safety=1&name=example%2F[\\w.]+"
-                    + "\\.ConsoleLauncher&host=[^&]+&pid=" + ProcessHandle.current().pid() + "&uptime_ms=\\d+"),
-                    relay.process);
+            assertTrue(relay.process.matches(".*&name=example%2F[\\w.]+\\.ConsoleLauncher&host=[^&]+&pid="
+                    + ProcessHandle.current().pid() + "&uptime_ms=\\d+"), relay.process);
         }
     }
 
@@ -144,25 +110,6 @@ class SafetyTest {
         }
     }
 
-    @ParameterizedTest
-    @ValueSource(booleans = {true, false})
-    void requestWithoutAnXidIsLocalUnlessTheFilterSaysOtherwise(boolean isDefault) throws Exception {
-        var container = new Container(new HttpServlet() {
-            private static final long serialVersionUID = 1;
-
-            @Override
-            protected void service(HttpServletRequest request, HttpServletResponse response) {
-                response.setStatus(XidContext.capture().isEmpty() ? 409 : 200);
-            }
-        }, 1, isDefault ? new XidFilter() : new XidFilter().localByDefault(false));
-        try {
-            var request = request("POST", container.url("/any/orders").toString());
-            assertEquals(isDefault ? 200 : 409, PLAIN.send(request, BodyHandlers.discarding()).statusCode());
-        } finally {
-            container.stop();
-        }
-    }
-
     /** Each action's write is followed by a conflict, which the second attempt does not meet. */
     private static void assertRetryRepeatsOnlyUncommittedWrites(Action<Exception> commits, Action<Exception> rollsBack)
             throws Exception {
@@ -192,7 +139,9 @@ class SafetyTest {
         try (var rows = isHeld ? Customers.held(1, false) : new Customers(1, false)) {
             assertRetryRepeatsOnlyUncommittedWrites(() -> rows.insert("once"), () -> {
                 try (var connection = rows.source.getConnection()) {
+                    var savepoint = connection.setSavepoint();
                     rows.insert(connection, "never");
+                    connection.rollback(savepoint);
                     connection.rollback();
                 }
             });
@@ -206,7 +155,9 @@ class SafetyTest {
         try (var items = new Items(driver, Items.PROXY, 1)) {
             assertRetryRepeatsOnlyUncommittedWrites(() -> items.add("once"), () -> {
                 try (var connection = items.begin()) {
+                    var savepoint = connection.setSavepoint();
                     items.add(connection, "never");
+                    connection.rollback(savepoint);
                     connection.rollback();
                     connection.setAutoCommit(true);
                 }
@@ -222,7 +173,7 @@ class SafetyTest {
     }
 
     @Test
-    void fixturesProxyHasTheLevelAndAJobRunnersPoolStaysLocal() throws Exception {
+    void fixturesProxyRefusesUnmarkedWritesExceptInAJobRunnersPool() throws Exception {
         var env = AccedeEnv.start("", "at");
         var driver = new PGSimpleDataSource();
         driver.setUrl(env.jdbcUrl());
