@@ -1,8 +1,11 @@
 import pytest
 
 import accede
+from accede._context.unmarked import note_xid
 
 pytest.register_assert_rewrite("support", "action_support", "mysql_support")
+# No test may depend on an earlier one for this. Those of the other state start a new process.
+note_xid()
 
 
 @pytest.fixture(scope="session", autouse=True)
@@ -31,13 +34,3 @@ def receiver():
 def impatient(monkeypatch):
     """Shortens the retries of the named call, for tests in which it never succeeds."""
     return lambda method: monkeypatch.setitem(accede._coordinator.client._PATIENCE, method, 0.3)
-
-
-@pytest.fixture
-def all_checks(monkeypatch):
-    monkeypatch.setenv("ACCEDE_CHECKS", "all")
-
-
-@pytest.fixture
-def level(monkeypatch):
-    monkeypatch.setenv("ACCEDE_SAFETY", "1")

@@ -143,6 +143,18 @@ def own_proxy(url, *flags):
             process.terminate()
 
 
+@contextmanager
+def own_schema():
+    """Gives libpq's options for a new schema in the database of HELD_URL."""
+    schema = f"schema_{unique()}"
+    with psycopg.connect(HELD_DIRECT_URL, autocommit=True) as connection:
+        connection.execute(f"CREATE SCHEMA {schema} AUTHORIZATION app")
+        try:
+            yield f"-c search_path={schema},public"
+        finally:
+            connection.execute(f"DROP SCHEMA {schema} CASCADE")
+
+
 def post(path, request):
     with requests.Session() as session:
         session.trust_env = False

@@ -216,8 +216,7 @@ def test_a_database_that_cannot_join_refuses_writes(alias):
 
 @pytest.mark.parametrize(("server", "app"), [(wsgi_server, wsgi_app), (asgi_server, asgi_app)])
 def test_sessions_work_with_local_by_default(server, app, client):
-    with accede.local():
-        call_command("migrate", "sessions", verbosity=0)
+    call_command("migrate", "sessions", verbosity=0)
     subprocess.run([os.environ["ACCEDE_TEST_DAEMON"], "schema", "capture", DIRECT_URL], check=True)
     sessions = "django.contrib.sessions.middleware.SessionMiddleware"
     middleware = ["accede.django.XidMiddleware", sessions]
@@ -229,7 +228,7 @@ def test_sessions_work_with_local_by_default(server, app, client):
 @pytest.mark.parametrize("commits", [True, False])
 def test_on_commit_waits_even_if_atomic_is_outside(commits):
     ran = []
-    with override_settings(ACCEDE_DEFER_ON_COMMIT=True), atomic():
+    with atomic():
         with accede.transaction("test") if commits else rolled_back():
             on_commit(lambda: ran.append("outer"))
             on_commit(lambda: ran.append("at once"), using="second")
@@ -245,16 +244,9 @@ def test_retry_drops_a_deferred_hook_of_a_failed_attempt():
             connections["second"].cursor().execute(conflicts.pop())
 
     ran, conflicts = [], [CONFLICT]
-    with override_settings(ACCEDE_DEFER_ON_COMMIT=True), accede.transaction("test"), atomic():
+    with accede.transaction("test"), atomic():
         accede.retry(work)
     assert ran == [1]
-
-
-def test_on_commit_is_local_without_the_setting():
-    ran = []
-    with rolled_back():
-        on_commit(lambda: ran.append(1))
-    assert ran
 
 
 def test_retry_does_not_repeat_inside_atomic(caplog):
@@ -292,7 +284,7 @@ def test_atomic_cannot_lose_its_writes_to_an_error_that_is_caught_inside(alias):
 
 
 @pytest.mark.parametrize("alias", ["default", "held", "mysql"])
-def test_atomic_cannot_lose_its_writes_to_an_error_of_djangos_own(alias, monkeypatch):
+def test_atomic_cannot_lose_its_writes_to_an_error_of_djangos_own(alias):
     def save_invalid_customer(after_a_write):
         with accede.transaction("test"), atomic(alias):
             if after_a_write:
@@ -300,9 +292,6 @@ def test_atomic_cannot_lose_its_writes_to_an_error_of_djangos_own(alias, monkeyp
             with suppress(ValueError):
                 Customer(pk="no number").save(using=alias)
 
-    monkeypatch.setenv("ACCEDE_CHECKS", "warn")
-    save_invalid_customer(after_a_write=True)
-    monkeypatch.setenv("ACCEDE_CHECKS", "all")
     save_invalid_customer(after_a_write=False)
     with pytest.raises(accede.RolledBackError, match="caught inside atomic"):
         save_invalid_customer(after_a_write=True)

@@ -240,7 +240,7 @@ def test_the_open_write_of_a_lost_asyncpg_connection_is_pending():
         asyncio.run(main(is_lost=True))
 
 
-def test_the_reset_of_an_asyncpg_pool_does_not_repeat_a_conflict(all_checks):
+def test_the_reset_of_an_asyncpg_pool_does_not_repeat_a_conflict():
     @accede.transaction("test")
     async def main():
         async with accede.asyncpg.install(await asyncpg.create_pool(PROXY_URL, min_size=1)) as pool:

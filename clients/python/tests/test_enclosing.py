@@ -86,7 +86,7 @@ def test_action_after_a_write_inside_its_transaction_runs_without_a_query(alias,
 
 
 @each_call
-def test_the_checks_refuse_a_call_in_an_unused_atomic(call, all_checks):
+def test_the_checks_refuse_a_call_in_an_unused_atomic(call):
     recorder = Recorder(confirms=False)
     with atomic(), pytest.raises(accede.UsageError, match="began before"):
         call(recorder.action)
@@ -95,7 +95,7 @@ def test_the_checks_refuse_a_call_in_an_unused_atomic(call, all_checks):
     assert recorder.handlers == ["run"]
 
 
-def test_the_checks_refuse_a_call_in_an_older_transaction_of_sqlalchemy(all_checks):
+def test_the_checks_refuse_a_call_in_an_older_transaction_of_sqlalchemy():
     recorder, engine = Recorder(confirms=False), make_engine("asyncpg")
 
     async def main():

@@ -133,7 +133,7 @@ def call(request, address, run):
 
 
 @pytest.mark.parametrize("kind", KINDS)
-def test_a_call_joins_and_its_failure_prevents_the_commit(call, kind, all_checks):
+def test_a_call_joins_and_its_failure_prevents_the_commit(call, kind):
     prefix = unique()
     with rolled_back():
         call(kind, f"write {prefix}undone")
@@ -152,7 +152,7 @@ def test_a_call_joins_and_its_failure_prevents_the_commit(call, kind, all_checks
             call(kind, text)
 
 
-def test_the_checks_refuse_a_success_that_does_not_confirm_the_xid(call, all_checks, monkeypatch):
+def test_the_checks_refuse_a_success_that_does_not_confirm_the_xid(call, monkeypatch):
     monkeypatch.setattr("accede._calls.headers.JOINED", "renamed")
     for kind, failing in [("unary_unary", pytest.raises), ("stream_stream", suppress)]:
         with (

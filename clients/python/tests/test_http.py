@@ -287,7 +287,7 @@ def test_a_strict_client_prevents_the_commit_after_a_failure(post, peer):
 
 
 @pytest.mark.parametrize("post", STRICT)
-def test_the_checks_refuse_a_success_that_does_not_confirm_the_xid(post, peer, all_checks):
+def test_the_checks_refuse_a_success_that_does_not_confirm_the_xid(post, peer):
     with accede.transaction("test"):
         complete(post(f"{peer}/joined"))
         swallow(post, f"{peer}/404")
@@ -301,7 +301,7 @@ def test_the_checks_refuse_a_success_that_does_not_confirm_the_xid(post, peer, a
 
 
 @pytest.mark.parametrize("post", [with_requests, with_httpx, with_aiohttp])
-def test_the_checks_keep_retry_from_repeating_a_lenient_call(post, peer, all_checks):
+def test_the_checks_keep_retry_from_repeating_a_lenient_call(post, peer):
     def attempt():
         complete(post(f"{peer}/200", strict=False))
         raise psycopg.errors.SerializationFailure
@@ -314,7 +314,7 @@ def test_the_checks_keep_retry_from_repeating_a_lenient_call(post, peer, all_che
         accede.retry(attempt)
 
 
-def test_the_checks_refuse_a_stream_that_is_not_read(all_checks):
+def test_the_checks_refuse_a_stream_that_is_not_read():
     def app(environ, start_response):
         start_response("200 OK", [])
         yield bytes(2 << 20)

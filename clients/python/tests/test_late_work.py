@@ -38,7 +38,7 @@ import accede.asgi
 import accede.django
 import accede.psycopg
 import accede.sqlalchemy
-from accede._context import checks
+from accede._context import logs
 from accede._context.scope import Scope, current_scope, entered
 from accede._coordinator import joined_scope, late_work, poller
 from accede._databases.pools.gate import PoolGate
@@ -239,7 +239,7 @@ def test_a_synchronous_statement_on_an_event_loop_does_not_wait():
 
 def test_a_long_wait_warns_and_can_be_canceled_alone(monkeypatch, caplog):
     monkeypatch.setattr(late_work, "_SECONDS_BEFORE_WARNING", 0)
-    monkeypatch.setattr(checks, "_warned", {})
+    monkeypatch.setattr(logs, "warned", {})
     xid, work = COORDINATOR.begin("caller"), accede.transaction("late")(asyncio.sleep)
 
     async def main():
@@ -314,11 +314,11 @@ def test_a_failure_after_use_xid_rolls_back():
     assert ended(xid) == ("ROLLED_BACK", "asked")
 
 
-def test_the_checks_refuse_work_after_use_xid(all_checks):
+def test_the_checks_refuse_work_after_use_xid():
     late = after_block(xid := COORDINATOR.begin("caller"))
     with pytest.raises(psycopg.NotSupportedError):
         late.run(save, unique())
-    with pytest.raises(accede.RolledBackError, match=r"use_xid block.*ACCEDE_CHECKS=warn allows"):
+    with pytest.raises(accede.RolledBackError, match=r"use_xid block"):
         late.run(accede.transaction("late")(pytest.fail))
     assert ended(xid)[0] == "ROLLED_BACK"
 

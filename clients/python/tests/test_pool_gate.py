@@ -25,7 +25,7 @@ from support import (
 import accede.asgi
 import accede.asyncpg
 import accede.psycopg
-from accede._context import checks
+from accede._context import logs
 from accede._databases.pools import queue as pool_queue
 
 ORDERS = 6
@@ -127,7 +127,7 @@ def test_orders_that_share_no_row_use_the_whole_pool():
 
 
 def test_the_gate_can_be_turned_off(engine, monkeypatch, caplog):
-    monkeypatch.setattr(checks, "_warned", {})
+    monkeypatch.setattr(logs, "warned", {})
     for value, admitted in [("off", set()), ("on", {XID}), ("no", {XID}), ("no", {XID})]:
         monkeypatch.setenv("ACCEDE_POOL_GATE", value)
         with accede.use_xid(XID), engine.connect():
@@ -137,7 +137,7 @@ def test_the_gate_can_be_turned_off(engine, monkeypatch, caplog):
 
 def test_a_stalled_gate_opens_without_the_coordinator(engine, monkeypatch, caplog):
     monkeypatch.setattr(pool_queue, "_STALL_SECONDS", 0.1)
-    monkeypatch.setattr(checks, "_warned", {})
+    monkeypatch.setattr(logs, "warned", {})
     with (
         relay(lambda method, forward: (404, {}, "") if method == "Report" else forward()) as older,
         accede.use_xid(XID),

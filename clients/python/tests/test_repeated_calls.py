@@ -289,7 +289,7 @@ def redirecting():
 
 
 @pytest.mark.parametrize("twice", TWICE)
-def test_each_call_that_may_write_has_its_own_id_at_the_level(twice, redirecting, monkeypatch):
+def test_each_call_that_may_write_has_its_own_id(twice, redirecting):
     def ids_of(method, status):
         ids.clear()
         with accede.transaction("test"):
@@ -297,8 +297,6 @@ def test_each_call_that_may_write_has_its_own_id_at_the_level(twice, redirecting
         return ids
 
     url, ids = redirecting
-    assert ids_of("POST", 307) == [None] * 4
-    monkeypatch.setenv("ACCEDE_SAFETY", "1")
     assert ids_of("GET", 307) == [None] * 4
     for status in (303, 307):
         assert [ids.count(it) for it in ids_of("POST", status)] == [2] * 4
@@ -306,7 +304,7 @@ def test_each_call_that_may_write_has_its_own_id_at_the_level(twice, redirecting
 
 
 @pytest.mark.parametrize("twice", TWICE)
-def test_a_success_must_echo_the_id(twice, level):
+def test_a_success_must_echo_the_id(twice):
     def respond(path, headers, body):
         if path != "/new":
             return 307, {"location": "/new"}, ""
@@ -325,7 +323,7 @@ def test_a_success_must_echo_the_id(twice, level):
             twice("POST", url, {})
 
 
-def test_the_hidden_retries_of_urllib3_and_aiohttp_repeat_the_id(level):
+def test_the_hidden_retries_of_urllib3_and_aiohttp_repeat_the_id():
     def respond(path, headers, body):
         ids.append(headers[CALL])
         return None if len(ids) % 3 == 2 else (200, {}, "")
@@ -347,7 +345,7 @@ def test_the_hidden_retries_of_urllib3_and_aiohttp_repeat_the_id(level):
 
 
 @pytest.mark.parametrize("kind", ["sync", "stream", "aio"])
-def test_a_retry_policy_repeats_a_grpc_call_that_had_no_effect(kind, level):
+def test_a_retry_policy_repeats_a_grpc_call_that_had_no_effect(kind):
     policy = {"maxAttempts": 2, "initialBackoff": "0.01s", "maxBackoff": "0.01s"}
     policy |= {"backoffMultiplier": 1, "retryableStatusCodes": ["UNKNOWN"]}
     config = {"methodConfig": [{"name": [{}], "retryPolicy": policy}]}
@@ -367,7 +365,7 @@ def test_a_retry_policy_repeats_a_grpc_call_that_had_no_effect(kind, level):
     assert not script
 
 
-def test_a_grpc_success_may_confirm_in_its_trailers(level):
+def test_a_grpc_success_may_confirm_in_its_trailers():
     def handle(request, context):
         sent = dict(context.invocation_metadata())
         confirmation = [("x-accede-joined", sent["x-accede-xid"]), (CALL, sent[CALL])]
@@ -389,7 +387,7 @@ def test_a_grpc_success_may_confirm_in_its_trailers(level):
 
 
 @pytest.mark.parametrize("kind", ["sync", "aio"])
-def test_grpc_clients_send_an_id_above_their_retries_and_need_its_echo(kind, level, monkeypatch):
+def test_grpc_clients_send_an_id_above_their_retries_and_need_its_echo(kind, monkeypatch):
     policy = {"maxAttempts": 2, "initialBackoff": "0.01s", "maxBackoff": "0.01s"}
     policy |= {"backoffMultiplier": 1, "retryableStatusCodes": ["UNKNOWN"]}
     config = {"methodConfig": [{"name": [{}], "retryPolicy": policy}]}

@@ -468,7 +468,7 @@ def test_a_released_stream_is_joined_until_its_request_is_over(serve, client):
 
 
 @pytest.mark.parametrize("status", [200, 409, 503, None], ids=str)
-def test_a_request_that_is_safe_to_repeat_may_fail_after_a_write(status, all_checks):
+def test_a_request_that_is_safe_to_repeat_may_fail_after_a_write(status):
     def app(environ, start_response):
         accede.safe_to_repeat()
         may_write()

@@ -30,18 +30,15 @@ class Observable:
 @pytest.mark.parametrize(
     "result", [zip(), map(int, "1"), itertools.count(), (it for it in "tea"), lambda: None]
 )
-def test_a_lazy_result_is_returned_as_it_is_and_leaves_late_work_alone(result, level):
+def test_a_lazy_result_is_returned_as_it_is_and_leaves_late_work_alone(result):
     email, late = unique(), []
     assert transaction(lambda: late.append(accede.carry(save)) or result)() is result
     late[0](email)
     assert emails(email) == {""}
 
 
-def test_only_the_checks_refuse_a_generator(monkeypatch):
-    email, primed = unique(), generate()
-    next(primed)
-    assert transaction(lambda: primed)() is primed
-    monkeypatch.setenv("ACCEDE_CHECKS", "all")
+def test_a_returned_generator_rolls_back():
+    email = unique()
     with pytest.raises(TypeError, match="returned a generator"):
         transaction(lambda: save(email) or generate())()
     assert not emails(email)
@@ -61,7 +58,7 @@ def test_work_that_has_not_begun_rolls_back(create, remedy):
     assert not emails(email)
 
 
-def test_a_returned_task_is_late_work_and_the_checks_refuse_it(monkeypatch):
+def test_a_returned_task_rolls_back():
     async def later():
         await asyncio.to_thread(save, email)
 
@@ -72,10 +69,6 @@ def test_a_returned_task_is_late_work_and_the_checks_refuse_it(monkeypatch):
         await (await transaction(place)())
 
     email = unique()
-    asyncio.run(main())
-    assert emails(email) == {""}
-    email = unique()
-    monkeypatch.setenv("ACCEDE_CHECKS", "all")
     with pytest.raises(TypeError, match="not done"):
         asyncio.run(main())
     assert not emails(email)

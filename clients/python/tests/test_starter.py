@@ -12,7 +12,7 @@ from support import DIRECT_URL, PROXY_URL, wait_for, wsgi_server
 EXAMPLES = Path(__file__).parents[3] / "coordinator/cli/examples"
 
 
-def test_a_booking_commits_or_rolls_back_in_both_services(monkeypatch, level):
+def test_a_booking_commits_or_rolls_back_in_both_services(monkeypatch):
     with psycopg.connect(DIRECT_URL) as database:
         database.execute("SET ROLE app")
         for name in ("wallet", "booking"):

@@ -1,5 +1,6 @@
 """Runs the tests of the projects in `projects`, as their developers would."""
 
+import json
 import os
 import subprocess
 import sys
@@ -7,10 +8,11 @@ from pathlib import Path
 from urllib.parse import urlsplit
 
 import pytest
-from support import DIRECT_URL, MYSQL_DIRECT_URL, direct, unique
+from support import DIRECT_URL, MYSQL_DIRECT_URL, direct, django_database, unique
 
 from accede import UsageError
 from accede.testing import Environment
+from accede.testing._dev import Dev
 
 PROJECTS = Path(__file__).parent / "projects"
 SERVER = urlsplit(DIRECT_URL)
@@ -70,6 +72,37 @@ def test_pytest_django_runs_them_in_held_mode_though_the_settings_name_a_stopped
     arguments = [*PYTEST, "-k", "migrations or repeated or same_key"]
     result = run("shop", *arguments, ACCEDE_TEST_DATABASE_URL=url_of("unused"), **variables)
     expect(result, 0, "3 passed")
+
+
+@pytest.fixture(scope="module")
+def dev():
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setenv("ACCEDE_BIN", os.environ["ACCEDE_TEST_DAEMON"])
+        dev = Dev([url_of(unique())], mode=None)
+    yield dev.addresses
+    dev.stop()
+
+
+@pytest.mark.parametrize(
+    ("route", "arguments", "summary"),
+    [
+        ("proxy", ["manage.py", "test", "notes.tests"], "Ran 3 tests"),
+        ("proxy", ["manage.py", "test", "notes.tests", "--parallel", "2"], "Ran 3 tests"),
+        ("proxy", PYTEST, "5 passed"),
+        ("direct", PYTEST, "5 passed"),
+        ("sqlite", ["manage.py", "test", "notes.tests"], "Ran 3 tests"),
+    ],
+    ids=["manage.py", "parallel", "pytest", "direct", "sqlite"],
+)
+def test_an_existing_suite_needs_no_marks_after_a_transaction(dev, route, arguments, summary):
+    proxied = dev["databases"][0]["url"]
+    database = {**django_database(proxied if route == "proxy" else DIRECT_URL), "TEST": {}}
+    database["TEST"]["NAME"] = f"test_{unique()}"
+    if route == "sqlite":
+        database = {"ENGINE": "django.db.backends.sqlite3", "NAME": ":memory:"}
+    variables = {"DATABASE": json.dumps(database), "ACCEDE_COORDINATOR": dev["coordinator"]}
+    variables |= {"ACCEDE_CLIENT_TOKEN": "", **({"IS_PROXIED": "1"} if route == "proxy" else {})}
+    expect(run("existing", *arguments, **variables), 0, summary)
 
 
 def test_environment_that_cannot_start_says_why(monkeypatch, tmp_path):

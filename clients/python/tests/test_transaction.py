@@ -262,13 +262,8 @@ def test_misuse_is_named():
         pass
 
 
-def test_a_key_without_a_request_warns_once_or_is_refused(monkeypatch, caplog):
+def test_a_key_without_a_request_is_refused():
     keyed = accede.transaction("test", key=lambda *_: unique(), database=False)
-    monkeypatch.setattr("accede._context.checks._warned", {})
-    monkeypatch.setenv("ACCEDE_CHECKS", "1")
-    assert [keyed(lambda: 1)() for _ in range(2)] == [1, 1]
-    assert caplog.text.count("ACCEDE_CHECKS=all") == 1
-    monkeypatch.setenv("ACCEDE_CHECKS", "all")
     assert keyed(lambda order: order)(2) == 2
     with pytest.raises(accede.UsageError, match="no request"):
         keyed(lambda: 1)()
@@ -277,7 +272,7 @@ def test_a_key_without_a_request_warns_once_or_is_refused(monkeypatch, caplog):
 @pytest.mark.parametrize(
     "outer", [accede.transaction, lambda name: accede.use_xid(accede.Coordinator().begin(name))]
 )
-def test_an_unawaited_inner_transaction_prevents_the_commit(outer, all_checks):
+def test_an_unawaited_inner_transaction_prevents_the_commit(outer):
     async def main():
         with outer("outer"):
             task = asyncio.create_task(accede.transaction("inner")(asyncio.Event().wait)())
@@ -288,18 +283,15 @@ def test_an_unawaited_inner_transaction_prevents_the_commit(outer, all_checks):
         asyncio.run(asyncio.wait_for(main(), 60))
 
 
-def test_a_wrapper_that_would_do_nothing_says_so(monkeypatch):
+def test_a_wrapper_that_would_do_nothing_says_so():
     def rows():
         yield
 
     with pytest.raises(TypeError, match="generator"):
         accede.after_commit(rows)
     for run in (decorator, accede.retry, lambda work: accede.carry(work)()):
-        monkeypatch.delenv("ACCEDE_CHECKS", raising=False)
         with pytest.raises(TypeError, match="generator"):
             run(contextmanager(rows))
-        run(lambda: rows())
-        monkeypatch.setenv("ACCEDE_CHECKS", "all")
         run(lambda: (row for row in ()))
         with pytest.raises(TypeError, match="generator"):
             run(lambda: rows())

@@ -1,7 +1,4 @@
-"""An order that takes stock, charges a card and sends an email: all of it, or none.
-
-Run it with ACCEDE_SAFETY=1.
-"""
+"""An order that takes stock, charges a card and sends an email: all of it, or none."""
 
 import logging
 import os

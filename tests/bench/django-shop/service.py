@@ -2,7 +2,7 @@
 
   service.py create URL    creates and fills the tables
   service.py direct URL    runs the shop without Accede's package
-  service.py proxied URL   runs it with the package, at the safety level; needs ACCEDE_COORDINATOR
+  service.py proxied URL   runs it with the package; needs ACCEDE_COORDINATOR
 
 A running shop answers each line of its input with the number of requests that it has sent:
 
@@ -13,7 +13,6 @@ A running shop answers each line of its input with the number of requests that i
 
 from __future__ import annotations
 
-import os
 import random
 import secrets
 import sys
@@ -46,7 +45,6 @@ def configure(url: str, has_package: bool) -> None:
         "CONN_MAX_AGE": 600,
         "CONN_HEALTH_CHECKS": True,
     }
-    os.environ["ACCEDE_SAFETY"] = "1"
     settings.configure(
         ALLOWED_HOSTS=["*"],
         DATABASES={"default": database},

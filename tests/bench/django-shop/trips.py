@@ -105,8 +105,7 @@ def proxy(url: str, mode: str) -> Iterator[str]:
     with socket.create_server(("127.0.0.1", 0)) as free:
         port = free.getsockname()[1]
     command = [accede, "proxy", url, "--mode", mode, "--listen", f"127.0.0.1:{port}"]
-    variables = {**os.environ, "ACCEDE_SAFETY": "1"}
-    with subprocess.Popen(command, env=variables, stdout=subprocess.DEVNULL) as process:
+    with subprocess.Popen(command, stdout=subprocess.DEVNULL) as process:
         try:
             while not is_listening(port):
                 assert process.poll() is None, "the proxy has exited"

@@ -5,6 +5,7 @@ The integrations are submodules: `django`, `sqlalchemy`, `psycopg` and `asyncpg`
 `testing` and `django.testing` run a service's tests.
 """
 
+from . import _runners  # noqa: F401
 from ._actions.action import Action
 from ._actions.handlers import Call
 from ._actions.registry import Actions
@@ -33,7 +34,7 @@ from ._errors import (
     VerificationError,
 )
 from ._pickles import register_former_modules as _register_former_modules
-from ._transactions.blocks import local, use_xid
+from ._transactions.blocks import job, local, use_xid
 from ._transactions.commit_hooks import after_commit, after_rollback
 from ._transactions.held_lock import HeldLock
 from ._transactions.lock import lock
@@ -72,6 +73,7 @@ __all__ = [
     "after_rollback",
     "carry",
     "current_xid",
+    "job",
     "local",
     "lock",
     "outcome",

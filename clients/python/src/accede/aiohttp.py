@@ -13,6 +13,7 @@ from ._calls.outgoing import HttpCall, expect_response, heed_marks, note_lenient
 from ._context.scope import Scope, current_scope
 from ._context.work import Work
 from ._coordinator.late_work import wait_for_decision_async
+from ._coordinator.process import note_client
 from ._errors import UsageError
 
 __all__ = ["install"]
@@ -26,6 +27,7 @@ def install(
     With `strict`, the transaction rolls back if a call fails, or gets a status of 400 or above that
     is not in `allow`.
     """
+    note_client(strict)
 
     async def start(session: object, trace: Any, request: Any) -> None:
         trace.call = None

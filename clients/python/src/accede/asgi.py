@@ -2,18 +2,28 @@
 
 from __future__ import annotations
 
+import functools
 from collections import deque
 from collections.abc import Awaitable, Callable, Mapping
 from typing import Any
 
-from ._calls.headers import CALL, REFUSAL_TYPE, REPLACED, onward_call_id, read_headers
+from ._calls.headers import (
+    CALL,
+    REFUSAL_TYPE,
+    REPLACED,
+    onward_call_id,
+    read_headers,
+    scope_without_xid,
+)
 from ._calls.permits import ask_permit_async, is_served_further_out
 from ._calls.response import BufferedResponse, ResponseAbortedError, refusal_headers
-from ._context.checks import or_level
-from ._context.scope import Hooks, Scope, current_scope, entered
+from ._context.scope import OUTSIDE, Hooks, Scope, current_scope, entered
+from ._context.unmarked import is_serving
 from ._context.worker_threads import note_thread_limiter
 from ._coordinator.client import Outcome
 from ._errors import InvalidXidError
+from ._imports import when_imported
+from ._transactions.blocks import as_job, job
 
 __all__ = ["XidMiddleware"]
 
@@ -31,8 +41,9 @@ class XidMiddleware:
     gets a 424, and does not run.
 
     Invalid headers get a 400. With `strict`, so does a request without a transaction, unless its
-    method is GET, HEAD, OPTIONS or TRACE. With `local_by_default`, which ACCEDE_SAFETY=1 implies,
-    other requests without one run under `accede.local`. WebSockets never join a transaction.
+    method is GET, HEAD, OPTIONS or TRACE. Other requests without one are ordinary, unless
+    `local_by_default` is False. WebSockets never join a transaction. The lifespan's startup and
+    shutdown run as an `accede.job`.
     """
 
     def __init__(
@@ -40,11 +51,14 @@ class XidMiddleware:
         app: Callable[..., Awaitable[None]],
         *,
         strict: bool = False,
-        local_by_default: bool | None = None,
+        local_by_default: bool = True,
     ) -> None:
-        self._app, self._strict, self._local_by_default = app, strict, or_level(local_by_default)
+        self._app, self._strict, self._local_by_default = app, strict, local_by_default
 
     async def __call__(self, scope: Mapping[str, Any], receive: Any, send: _Send) -> None:
+        if scope["type"] == "lifespan":
+            await self._run_lifespan(scope, receive, send)
+            return
         try:
             own = self._read(scope)
         except InvalidXidError as error:
@@ -78,10 +92,54 @@ class XidMiddleware:
         if request["type"] == "http":
             method, path = request["method"], request.get("path", "")
             return read_headers(header, method, self._strict, self._local_by_default, path)
-        if request["type"] == "websocket" and not header("x-accede-xid"):
-            is_lost = header("x-accede-context") == "none"
-            return Scope(is_local=self._local_by_default and not is_lost)
+        if request["type"] == "websocket":
+            is_serving.set()
+            is_lost = bool(header("x-accede-xid")) or header("x-accede-context") == "none"
+            return scope_without_xid("POST", is_lost, self._local_by_default)
         return Scope()
+
+    async def _run_lifespan(self, request: Mapping[str, Any], receive: Any, send: _Send) -> None:
+        """A task from the startup loses the mark, because it may go on to work for transactions."""
+        own, has_started = Scope(is_local=True, is_implied=True, is_lifespan=True), False
+
+        async def receive_unmarked() -> Any:
+            nonlocal has_started
+            if has_started:
+                is_serving.set()
+                own.successor = OUTSIDE
+            try:
+                return await receive()
+            finally:
+                own.successor, has_started = None, True
+
+        with entered(own):
+            await self._app(request, receive_unmarked, send)
+
+
+@when_imported("starlette.middleware.errors")
+def _hook_error_handlers(module: Any) -> None:
+    """Starlette runs the handler for `Exception` outside all of the application's middleware."""
+    plain_init = module.ServerErrorMiddleware.__init__
+    is_async, run_in_thread = module.is_async_callable, module.run_in_threadpool
+
+    async def handle(handler: Any, *args: Any) -> Any:
+        # A scope that is over has leaked from the connection's previous request.
+        scope = current_scope()
+        with entered(OUTSIDE if scope.is_over else scope), job():
+            response = await (
+                handler(*args) if is_async(handler) else run_in_thread(handler, *args)
+            )
+        if background := getattr(response, "background", None):
+            response.background = as_job(background.__call__)
+        return response
+
+    @functools.wraps(plain_init)
+    def init(middleware: Any, *args: Any, **kwargs: Any) -> None:
+        plain_init(middleware, *args, **kwargs)
+        if middleware.handler:
+            middleware.handler = functools.partial(handle, middleware.handler)
+
+    module.ServerErrorMiddleware.__init__ = init
 
 
 class _OrdinaryExchange:

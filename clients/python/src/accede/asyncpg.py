@@ -80,6 +80,7 @@ def _add_gate(pool: Any) -> None:
 def _hook_connection(connection: Any) -> None:
     if connection not in links and not connection.is_closed():
         link = links[connection] = _Link(connection._protocol)
+        link.note_login(connection._params.server_settings)
         connection._protocol = _Protocol(connection._protocol, link)
 
 

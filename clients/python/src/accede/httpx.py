@@ -17,9 +17,9 @@ from httpx import (
 
 from ._calls.headers import new_call_id, remove_headers, write_headers
 from ._calls.outgoing import HttpCall, heed_marks, running_call, running_call_id, sending
-from ._context.checks import has_level, or_level
 from ._context.scope import current_xid
 from ._coordinator.late_work import wait_for_decision, wait_for_decision_async
+from ._coordinator.process import note_client
 from ._errors import UsageError
 
 __all__ = ["install"]
@@ -27,16 +27,15 @@ __all__ = ["install"]
 _Client = TypeVar("_Client", bound="Client | AsyncClient")
 
 
-def install(client: _Client, *, strict: bool | None = None, allow: Collection[int] = ()) -> _Client:
+def install(client: _Client, *, strict: bool = True, allow: Collection[int] = ()) -> _Client:
     """Hooks a client, which any number of transactions can then share. Returns the client.
 
     With `strict`, the transaction rolls back if a call fails, or gets a status of 400 or above that
-    is not in `allow`. That is the default with ACCEDE_SAFETY=1.
+    is not in `allow`.
     """
-    strict = or_level(strict)
+    note_client(strict)
     _hook_each_request(client, strict)
-    if strict or has_level():
-        _hook_each_call(client, strict, allow)
+    _hook_each_call(client, strict, allow)
     return client
 
 

@@ -145,6 +145,8 @@ class _Link(Link):
         self._guard: Guard | None = None
         self.next_statement: object = None
         super().__init__()
+        if not connection.closed:
+            self.note_login(connection.pgconn.options)
 
     def parameter(self, name: str) -> str | None:
         connection = self._connection()

@@ -1,4 +1,4 @@
-"""The fixture `accede_env`. pytest loads this module by itself, and unused it starts nothing."""
+"""Marks a test run as a `job`, and has the fixture `accede_env`. pytest loads this by itself."""
 
 from __future__ import annotations
 
@@ -12,6 +12,7 @@ from urllib.parse import urlsplit
 import pytest
 
 from ._errors import UsageError
+from ._transactions.blocks import job
 
 if TYPE_CHECKING:
     from .testing import Environment
@@ -22,6 +23,13 @@ _running: list[Environment] = []
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addini("accede_database_url", "accede_env's database, unless ACCEDE_TEST_DATABASE_URL")
     parser.addini("accede_mode", "the mode of accede_env's proxy: at, held or xa")
+
+
+@pytest.hookimpl(hookwrapper=True)
+def pytest_cmdline_main() -> Iterator[None]:
+    """Covers collection, fixtures of all scopes and the tests, but not the threads they start."""
+    with job():
+        yield
 
 
 @pytest.fixture(scope="session")

@@ -10,8 +10,8 @@ from urllib3.exceptions import ConnectTimeoutError
 
 from ._calls.headers import CALL, new_call_id, write_headers
 from ._calls.outgoing import HttpCall, heed_marks, running_call, running_call_id, sending
-from ._context.checks import or_level
 from ._coordinator.late_work import wait_for_decision
+from ._coordinator.process import note_client
 from ._errors import UsageError
 
 __all__ = ["install"]
@@ -19,15 +19,14 @@ __all__ = ["install"]
 _Session = TypeVar("_Session", bound=Session)
 
 
-def install(
-    session: _Session, *, strict: bool | None = None, allow: Collection[int] = ()
-) -> _Session:
+def install(session: _Session, *, strict: bool = True, allow: Collection[int] = ()) -> _Session:
     """Hooks a session, which any number of transactions can then share. Returns the session.
 
     With `strict`, the transaction rolls back if a call fails, or gets a status of 400 or above that
-    is not in `allow`. That is the default with ACCEDE_SAFETY=1.
+    is not in `allow`.
     """
-    plain_send, strict = session.send, or_level(strict)
+    note_client(strict)
+    plain_send = session.send
 
     def send(request: PreparedRequest, call_id: str | None, options: dict[str, Any]) -> Response:
         with running_call(call_id), sending(request.method, request.url, strict):

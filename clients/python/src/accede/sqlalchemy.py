@@ -25,6 +25,7 @@ from ._databases.postgresql.dbapi import DbApiLink, ending, hook_all_cursors
 from ._databases.registry import note_database
 from ._databases.sql import MYSQL
 from ._databases.sqlalchemy.sessions import watch_sessions
+from ._databases.sqlalchemy.unjoined import refuse_writes
 
 if TYPE_CHECKING:
     from sqlalchemy.ext.asyncio import AsyncEngine
@@ -42,12 +43,20 @@ __all__ = [
 _Engine = TypeVar("_Engine", bound="Engine | AsyncEngine")
 
 _MYSQL_DRIVERS = ("pymysql", "mysqldb", "aiomysql", "asyncmy")
+_LOGIN = "accede_login"
 
 
 def install(engine: _Engine) -> _Engine:
-    """Hooks an engine, synchronous or not, that connects to `accede proxy`. Returns the engine."""
+    """Hooks an engine, synchronous or not, that connects to `accede proxy`. Returns the engine.
+
+    An engine for another kind of database, such as SQLite, cannot join a transaction. It works as
+    before, but its writes under an XID are refused.
+    """
     target = engine if isinstance(engine, Engine) else engine.sync_engine
-    _check_dialect(target)
+    if target.name not in ("postgresql", *MYSQL):
+        refuse_writes(target)
+        return engine
+    _check_driver(target)
     if not event.contains(target, "before_execute", _before_statement):
         event.listen(target, "checkout", _on_checkout)
         event.listen(target, "before_execute", _before_statement)
@@ -57,6 +66,8 @@ def install(engine: _Engine) -> _Engine:
         if target.driver == "psycopg2":
             event.listen(target, "do_connect", _before_connect)
             dialect.do_executemany = _as_batch(dialect.do_executemany)
+        if target.driver == "pg8000":
+            event.listen(target, "do_connect", _note_startup_parameters)
         dialect.do_commit = _observed(dialect.do_commit, commits=True)
         dialect.do_rollback = _observed(dialect.do_rollback, commits=False)
         watch_sessions(dialect)
@@ -65,11 +76,7 @@ def install(engine: _Engine) -> _Engine:
     return engine
 
 
-def _check_dialect(engine: Engine) -> None:
-    if engine.name not in ("postgresql", *MYSQL):
-        raise ValueError(
-            f"this engine is for {engine.name}, but accede proxy serves PostgreSQL and MySQL"
-        )
+def _check_driver(engine: Engine) -> None:
     if engine.name in MYSQL and engine.driver not in _MYSQL_DRIVERS:
         raise ValueError(
             f"the driver {engine.driver} cannot be hooked; use one of {', '.join(_MYSQL_DRIVERS)}"
@@ -82,9 +89,18 @@ def _before_connect(
     hook_all_cursors(parameters)
 
 
+def _note_startup_parameters(
+    dialect: object, entry: ConnectionPoolEntry, arguments: object, parameters: dict[str, Any]
+) -> None:
+    """pg8000 does not keep them."""
+    entry.info[_LOGIN] = parameters.get("startup_params")
+
+
 def _on_checkout(dbapi_connection: Any, entry: ConnectionPoolEntry, proxy: object) -> None:
     link = hook(entry.driver_connection)
     if isinstance(link, DbApiLink):
+        if login := entry.info.get(_LOGIN):
+            link.note_login(login)
         link.tell_now()
 
 

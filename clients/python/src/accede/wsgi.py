@@ -10,7 +10,6 @@ from ._calls.body import BufferedBody
 from ._calls.headers import REFUSAL_TYPE, REPLACED, read_environ, showing_onward_id
 from ._calls.permits import ask_permit, is_served_further_out
 from ._calls.response import BufferedResponse, ResponseAbortedError, refusal_headers
-from ._context.checks import or_level
 from ._context.scope import Resumable, Scope, log
 from ._errors import InvalidXidError
 
@@ -27,14 +26,12 @@ class XidMiddleware:
     424, and does not run.
 
     Invalid headers get a 400. With `strict`, so does a request without a transaction, unless its
-    method is GET, HEAD, OPTIONS or TRACE. With `local_by_default`, which ACCEDE_SAFETY=1 implies,
-    other requests without one run under `accede.local`.
+    method is GET, HEAD, OPTIONS or TRACE. Other requests without one are ordinary, unless
+    `local_by_default` is False.
     """
 
-    def __init__(
-        self, app: _App, *, strict: bool = False, local_by_default: bool | None = None
-    ) -> None:
-        self._app, self._strict, self._local_by_default = app, strict, or_level(local_by_default)
+    def __init__(self, app: _App, *, strict: bool = False, local_by_default: bool = True) -> None:
+        self._app, self._strict, self._local_by_default = app, strict, local_by_default
 
     def __call__(
         self, environ: dict[str, Any], start_response: Callable[..., Any]

@@ -27,7 +27,6 @@ from steps import (
     post_plainly,
     report,
     saga_steps,
-    unless_implied,
 )
 from werkzeug.serving import make_server
 
@@ -40,19 +39,18 @@ settings.configure(
     ROOT_URLCONF=__name__,
     INSTALLED_APPS=["accede.django"],
     MIDDLEWARE=["accede.django.XidMiddleware"],
-    **unless_implied(ACCEDE_LOCAL_BY_DEFAULT=True, ACCEDE_DEFER_ON_COMMIT=True),
     DATABASES={
         "default": {
             "ENGINE": "django.db.backends.postgresql",
             "NAME": address.pop("dbname"),
-            "OPTIONS": {**address, **unless_implied(options="-c accede.xid=required")},
+            "OPTIONS": address,
             "ATOMIC_REQUESTS": True,
         }
     },
 )
 django.setup()
 
-http = accede.requests.install(requests.Session(), allow=[404], **unless_implied(strict=True))
+http = accede.requests.install(requests.Session(), allow=[404])
 http.trust_env = False
 
 

@@ -24,7 +24,6 @@ from steps import (
     filler,
     report_async,
     saga_steps,
-    unless_implied,
 )
 
 import accede.asgi
@@ -33,13 +32,10 @@ import accede.sqlalchemy
 
 engine = create_async_engine(
     make_url(DATABASE_URL).set(drivername="postgresql+asyncpg"),
-    connect_args=unless_implied(server_settings={"accede.xid": "required"}),
 )
 accede.sqlalchemy.install(engine)
 Session = async_sessionmaker(engine)
-http = accede.httpx.install(
-    httpx.AsyncClient(trust_env=False, timeout=60), allow=[404], **unless_implied(strict=True)
-)
+http = accede.httpx.install(httpx.AsyncClient(trust_env=False, timeout=60), allow=[404])
 plain_http = httpx.AsyncClient(trust_env=False, timeout=60)
 late_tasks = set()
 
@@ -57,7 +53,7 @@ actions = define_actions(run_action, report_async)
 
 app = FastAPI()
 app.mount("/accede", ACTIONS.asgi())
-app.add_middleware(accede.asgi.XidMiddleware, **unless_implied(local_by_default=True))
+app.add_middleware(accede.asgi.XidMiddleware)
 
 
 class Base(DeclarativeBase):

@@ -9,17 +9,11 @@ import requests
 import accede
 
 PORT = int(os.environ["PORT"])
-HAS_LEVEL = os.environ.get("ACCEDE_SAFETY") == "1"
 DATABASE_URL = os.environ["DATABASE_URL"]
 VERIFIER = accede.Verifier(os.environ["WEBHOOK_SECRET"])
 ADD = "UPDATE account SET balance = balance + {amount} WHERE id = {id}"
 BALANCE = "SELECT balance::text FROM account WHERE id = 'ann'"
 ACTIONS = accede.Actions(f"http://127.0.0.1:{PORT}/accede", secret=os.environ["WEBHOOK_SECRET"])
-
-
-def unless_implied(**options):
-    """The options that the level makes unnecessary."""
-    return {} if HAS_LEVEL else options
 
 
 def error_name(error):

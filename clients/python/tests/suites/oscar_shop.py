@@ -14,14 +14,12 @@ SCHEMA = "oscar"
 address = conninfo_to_dict(os.environ["ACCEDE_TEST_HELD_URL"])
 settings.configure(
     **{name: value for name, value in vars(oscar.defaults).items() if name.isupper()},
-    ACCEDE_DEFER_ON_COMMIT=True,
-    ACCEDE_LOCAL_BY_DEFAULT=True,
     ALLOWED_HOSTS=["127.0.0.1"],
     DATABASES={
         "default": {
             "ENGINE": "django.db.backends.postgresql",
             "NAME": address.pop("dbname"),
-            "OPTIONS": {**address, "options": f"-c accede.xid=required -c search_path={SCHEMA}"},
+            "OPTIONS": {**address, "options": f"-c search_path={SCHEMA}"},
         }
     },
     EMAIL_BACKEND="django.core.mail.backends.dummy.EmailBackend",

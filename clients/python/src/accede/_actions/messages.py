@@ -90,12 +90,12 @@ def check_joins(driver: object) -> None:
 
 
 def inbox_preamble(dialect: str, driver: object) -> str | None:
-    """Lets a handler outside a global transaction write even if the proxy requires one.
+    """Lets a handler outside a global transaction write without a mark.
 
     Returns the statement that this takes, if any.
     """
     scope, link = current_scope(), link_of(driver)
-    if scope.xid or (scope.is_local and link):
+    if scope.xid or (link and link.setting(scope) == "local"):
         return None
     if link:
         link.allow_plain_writes()

@@ -6,7 +6,6 @@ import re
 from collections.abc import Callable
 from urllib.parse import urlsplit
 
-from .._context.checks import refuses
 from .._context.enclosing import is_any_open_from_before
 from .._context.scope import Scope, current_scope
 from .._context.work import Work
@@ -61,13 +60,11 @@ def refuse_enclosing_writes(title: str, began: int) -> None:
             "need a view with non_atomic_requests)"
         )
     if is_any_open_from_before(began):
-        problem = (
+        raise UsageError(
             f"{title} was called inside a local transaction that began before its global one, and "
             "could fail after that has committed; end the local transaction first, or begin it "
             "inside accede.transaction (under ATOMIC_REQUESTS, use non_atomic_requests)"
         )
-        if refusal := refuses("enclosing transaction", problem):
-            raise UsageError(refusal)
 
 
 def encoded(what: str, name: str, value: object) -> bytes:

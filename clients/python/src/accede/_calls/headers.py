@@ -10,8 +10,8 @@ from collections.abc import Callable, Iterator, Mapping, MutableMapping
 from contextlib import contextmanager
 from typing import Any
 
-from .._context.checks import has_level
 from .._context.scope import Scope, current_scope
+from .._context.unmarked import is_serving, note_lost_request
 from .._context.xid import parse_xid
 from .._errors import InvalidXidError
 
@@ -55,7 +55,7 @@ def outgoing_headers() -> dict[str, str]:
 
 def new_call_id(method: object) -> str | None:
     """What lets the called service recognize a repeat of a call that may write."""
-    return secrets.token_hex(8) if has_level() and may_write(method) else None
+    return secrets.token_hex(8) if may_write(method) else None
 
 
 def call_headers(call_id: str | None) -> dict[str, str]:
@@ -97,7 +97,7 @@ def may_write(method: object) -> bool:
 def context_headers(strict: bool) -> dict[str, str]:
     """What keeps a called service from taking a call that has lost its XID for an ordinary one."""
     scope = current_scope()
-    has_context = scope.xid or scope.is_local or scope.is_suspended
+    has_context = scope.xid or scope.is_ordinary or scope.is_suspended
     return {_CONTEXT: "none"} if strict and not has_context else {}
 
 
@@ -139,6 +139,7 @@ def read_headers(
         joined = header(name)
         return [] if joined is None else values_of(joined)
 
+    is_serving.set()
     xids = {_read_xid(name, value) for name in (_XID, _SEATA_XID) for value in values(name)}
     if len(xids) > 1:
         first, second, *_ = sorted(xids)
@@ -159,19 +160,38 @@ def read_headers(
             "was done. Usual causes: the caller's HTTP client does not send it, or the call was "
             "made in another thread or outside any transaction"
         )
-    is_local = local_by_default and "none" not in values(_CONTEXT)
-    return Scope(is_local=is_local, is_safe_request=method in SAFE_METHODS)
+    return scope_without_xid(method, "none" in values(_CONTEXT), local_by_default)
+
+
+def scope_without_xid(method: str, is_lost: bool, local_by_default: bool) -> Scope:
+    """`is_lost` means that the request belongs to a transaction which it cannot join."""
+    is_local = local_by_default and not is_lost
+    scope = Scope(is_local=is_local, is_implied=is_local, is_safe_request=not may_write(method))
+    if is_lost and may_write(method):
+        # Any thread may be this request's.
+        scope.at_end = note_lost_request(scope)
+    return scope
 
 
 def read_environ(environ: Mapping[str, Any], strict: bool, local_by_default: bool) -> Scope:
     """Like `read_headers`, for a WSGI environment or Django's `request.META`."""
     return read_headers(
-        lambda name: environ.get("HTTP_" + name.upper().replace("-", "_")),
+        lambda name: environ.get(_environ_key(name)),
         environ["REQUEST_METHOD"],
         strict,
         local_by_default,
         environ.get("SCRIPT_NAME", "") + environ.get("PATH_INFO", ""),
     )
+
+
+def is_ordinary(environ: Mapping[str, Any]) -> bool:
+    """Whether a request has no XID, and its caller has lost none."""
+    has_xid = _environ_key(_XID) in environ or _environ_key(_SEATA_XID) in environ
+    return not has_xid and "none" not in values_of(environ.get(_environ_key(_CONTEXT), ""))
+
+
+def _environ_key(header: str) -> str:
+    return "HTTP_" + header.upper().replace("-", "_")
 
 
 def _is_for_action(path: str) -> bool:

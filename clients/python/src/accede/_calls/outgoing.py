@@ -7,7 +7,6 @@ from contextlib import contextmanager
 from contextvars import ContextVar
 from urllib.parse import urlsplit
 
-from .._context.checks import refuses
 from .._context.scope import Scope, attempts, current_scope
 from .._context.work import Work
 from .._errors import UsageError
@@ -68,17 +67,16 @@ class Call(Work):
             )
         else:
             return
-        if refusal := refuses("unconfirmed call", problem):
-            self._scope.roll_back_only(refusal)
-            raise UsageError(refusal)
+        self._scope.roll_back_only(problem)
+        raise UsageError(problem)
 
     def check_allowed(self, status: object, written: str) -> None:
         """Takes an error status that the client allows, and its header `x-accede-written`."""
-        if "1" not in values_of(written) or self._scope.rollback_reason:
-            return
-        how = f"got the allowed status {status} after a write; let that service fail before writing"
-        if refusal := refuses("allowed status after a write", f"the call {self._name} {how}"):
-            self._scope.roll_back_only(refusal)
+        if "1" in values_of(written):
+            self.fail(
+                f"got the allowed status {status} after a write; let that service fail before "
+                "writing"
+            )
 
     @contextmanager
     def reading(self) -> Iterator[None]:
@@ -141,11 +139,10 @@ class _UnreadBody(Work):
         self._call = call
 
     def problem(self, scope: Scope) -> str | None:
-        problem = (
+        return (
             f"the response to the call {self._call} was not read to its end, so that service may "
             "have failed unnoticed; read it inside the transaction, or call in accede.local"
         )
-        return refuses("unread response", problem)
 
 
 def note_lenient_call(name: str) -> None:

@@ -8,7 +8,6 @@ import time
 from collections.abc import Iterable, Mapping
 from concurrent.futures import Future
 
-from .._context.checks import refuses, with_hint
 from .._context.scope import Scope, log
 from .._context.waiting import in_thread, pauses
 from .._context.work import Work, ask, ask_async, check_conflict, obstacle, pending
@@ -188,13 +187,8 @@ class Verdict:
         if not (may_still_write or self.scope.may_have_written):
             return None
         reason = f"{self.scope.request} wrote, and then {self._failure}"
-        problem = f"{reason}, so its writes may commit; fail before writing, or call roll_back_only"
         if not (self.is_marked or self.scope.is_safe_to_repeat):
             reason += "; if its writes are idempotent, call accede.safe_to_repeat"
-        if not (self._is_server_error or self.is_marked):
-            if not refuses("error after a write", problem):
-                return None
-            reason = with_hint(reason)
         self.is_marked = self._has_tried_rollback = True
         return reason
 

@@ -1,1 +1,1 @@
-"""The current transaction's context: its XID, scope, pending work and checks."""
+"""The current transaction's context: its XID, scope and pending work."""

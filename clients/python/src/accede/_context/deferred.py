@@ -8,8 +8,6 @@ from contextlib import _GeneratorContextManagerBase
 from types import AsyncGeneratorType, CoroutineType, GeneratorType
 from typing import Any, TypeVar
 
-from .checks import refuses
-
 _Result = TypeVar("_Result")
 
 _DEFERRED = (GeneratorType, AsyncGeneratorType, CoroutineType, _GeneratorContextManagerBase)
@@ -24,14 +22,9 @@ def refuse_deferred(result: _Result, function: Callable[..., Any], wrapper: str)
     # By type, because `isinstance` would evaluate a lazy object, such as Django's `request.user`.
     if not issubclass(type(result), _DEFERRED) or getattr(result, "__name__", "") == "<genexpr>":
         return result
-    problem = (
+    if inspect.iscoroutine(result):
+        result.close()
+    raise TypeError(
         f"{function!r} returned a generator or a coroutine, whose code does not run inside "
         f"{wrapper}; wrap a function that consumes or awaits it"
     )
-    # Any other function may have done its work, and return a stream of the results.
-    is_certain = is_generator_function(inspect.unwrap(function))
-    if refusal := problem if is_certain else refuses("deferred code", problem):
-        if inspect.iscoroutine(result):
-            result.close()
-        raise TypeError(refusal)
-    return result

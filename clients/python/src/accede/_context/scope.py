@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any, Protocol, TypeVar, cast
 
 from .._errors import UsageError
 from .deferred import refuse_deferred
+from .unmarked import may_have_lost_xid, note_xid
 
 if TYPE_CHECKING:
     from .work import Attempt, Work
@@ -63,6 +64,10 @@ class Scope:
     """When the coordinator rolls the transaction back, on the clock of `time.monotonic`."""
     is_local: bool = False
     """There is no XID on purpose, so writes are allowed."""
+    is_implied: bool = False
+    """It is `local` as a job or an ordinary request, which may also run without a proxy."""
+    is_lifespan: bool = False
+    """It marks a server's startup and shutdown, and in between gives way to `OUTSIDE`."""
     is_suspended: bool = False
     """There is no XID on purpose, but writes are not allowed by that."""
     is_safe_request: bool = False
@@ -80,8 +85,8 @@ class Scope:
     """The method and path of the request that it serves."""
     call_id: str | None = None
     """The `x-accede-call` of that request."""
-    at_end: Callable[[Scope], None] | None = None
-    """Releases the request's permit, if the call may be repeated."""
+    at_end: Callable[[Scope], object] | None = None
+    """Releases the request's permit if the call may be repeated, or ends `note_lost_request`."""
     rollback_reason: str | None = None
     has_written: bool = False
     """It may have added work to its transaction, which a repeated request would add again."""
@@ -112,6 +117,15 @@ class Scope:
     refusal: str | None = None
     """Why late work will never be allowed to write."""
     has_logged_refusal: bool = False
+
+    def __post_init__(self) -> None:
+        if self.xid:
+            note_xid()
+
+    @property
+    def is_ordinary(self) -> bool:
+        """Whether its code runs as in `local` now."""
+        return self.is_local or (self is OUTSIDE and not may_have_lost_xid())
 
     @property
     def live_xid(self) -> str | None:
@@ -174,7 +188,7 @@ class Scope:
     def setting(self) -> str:
         """The value of `accede.xid` for a statement that starts now."""
         if self.xid is None:
-            return "local" if self.is_local else ""
+            return "local" if self.is_ordinary else ""
         return "closed" if self.is_finished else self.xid
 
     @property
@@ -207,8 +221,9 @@ class Scope:
             self.rollback_reason = reason
 
 
-_OUTSIDE = Scope()
-_current: ContextVar[Scope] = ContextVar("accede", default=_OUTSIDE)
+OUTSIDE = Scope()
+"""The scope of code that has no context."""
+_current: ContextVar[Scope] = ContextVar("accede", default=OUTSIDE)
 inherited_scope = _current.get
 innermost_lock: ContextVar[Any] = ContextVar("accede_lock", default=None)
 """A `HeldLock` or None. It is here so that `carry` can pass it on."""

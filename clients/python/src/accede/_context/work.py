@@ -5,7 +5,6 @@ from __future__ import annotations
 import time
 
 from .._errors import UsageError
-from .checks import refuses
 from .scope import Scope, attempts, tick
 
 
@@ -155,20 +154,18 @@ def obstacle(scope: Scope, at_end: bool = True) -> str | None:
 
 def check_conflict(scope: Scope) -> None:
     """For a scope that is ending with a success."""
-    problem = (
-        "a conflict rolled back a local transaction, and its error was caught without repeating "
-        "it; let the error through, or use accede.retry"
-    )
-    is_caught = scope.has_conflict and not scope.rollback_reason
-    if is_caught and (refusal := refuses("caught conflict", problem)):
-        scope.rollback_reason = refusal
+    if scope.has_conflict and not scope.rollback_reason:
+        scope.rollback_reason = (
+            "a conflict rolled back a local transaction, and its error was caught without "
+            "repeating it; let the error through, or use accede.retry"
+        )
 
 
 def refuse_abandoned_work(scope: Scope) -> None:
     """For `use_xid`, whose work may still be awaited after its end."""
     for work, problem in pending(scope, at_end=True).items():
-        if work.counts_only_at_end and (refusal := refuses("abandoned work", problem)):
-            scope.roll_back_only(refusal)
+        if work.counts_only_at_end:
+            scope.roll_back_only(problem)
 
 
 def could_block_undo(scope: Scope) -> bool:

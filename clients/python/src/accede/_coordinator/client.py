@@ -12,6 +12,7 @@ from enum import Enum
 from typing import Any, cast
 
 from .._context.scope import Scope, log
+from .._context.unmarked import note_xid
 from .._context.waiting import pauses
 from .._context.xid import parse_xid
 from .._errors import BeginError, OutcomeUnknownError, RolledBackError
@@ -151,6 +152,7 @@ class Coordinator:
             response = self._call(method, request)
         except CallError as error:
             raise BeginError(f"cannot begin transaction {name!r}: {error}") from None
+        note_xid()
         return f"{int(response['xid']):016x}"
 
     def _commit(self, xid: str, undo_wait: float, result: bytes | None = None) -> Verdict:

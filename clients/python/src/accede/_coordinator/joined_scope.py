@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from .._context.checks import are_on, refuses, with_hint
 from .._context.scope import Scope
 from .._errors import BeginError
 from .client import Outcome, default_coordinator, rolled_back
@@ -12,7 +11,7 @@ _SECONDS_PER_QUESTION = 3.0
 
 
 class JoinedScope(Scope):
-    """A task that outlives the block stays in the transaction until that is decided.
+    """A task that outlives the block cannot write until the transaction has committed.
 
     The task never waits for the decision, because the code that decides may be awaiting the task.
     """
@@ -26,10 +25,6 @@ class JoinedScope(Scope):
     @property
     def must_ask(self) -> bool:
         return self.is_over and self._can_ask and not self.is_settled
-
-    def end(self) -> None:
-        self.is_finished, self.is_over = are_on(), True
-        self.leave_pools()
 
     def ask_for_decision(self) -> None:
         try:
@@ -50,15 +45,8 @@ class JoinedScope(Scope):
             "commit without it; await it inside the block, or start it in accede.local to make it "
             "independent"
         )
-        if refusal := refuses("late join", problem):
-            default_coordinator().roll_back(str(self.xid), refusal)
-            raise rolled_back(str(self.xid), "REQUESTED", refusal)
-
-    def roll_back_only(self, reason: str) -> None:
-        # The block's end, which would do this, is past. In a thread, it could lose to the commit.
-        if self.is_over and not self.is_finished and self.rollback_reason is None:
-            default_coordinator().roll_back(str(self.xid), reason)
-        super().roll_back_only(reason)
+        default_coordinator().roll_back(str(self.xid), problem)
+        raise rolled_back(str(self.xid), "REQUESTED", problem)
 
     def why_closed(self) -> str:
-        return self.refusal or with_hint("its use_xid block had ended")
+        return self.refusal or "its use_xid block had ended"

@@ -12,7 +12,7 @@ from concurrent.futures import Future, wait
 from contextlib import contextmanager
 from contextvars import ContextVar
 
-from .._context.checks import warn_once
+from .._context.logs import warn_once
 from .._context.scope import Scope, current_scope
 from .._context.waiting import in_thread, running_loop
 from .._context.worker_threads import uncounted_thread

@@ -6,11 +6,17 @@ import re
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from typing import Any
 
-from .._context.checks import are_on, refuses
 from .._context.scope import current_scope
 from .connection import Link
 from .errors import sqlstate
-from .sql_text import Effect, has_only_plain_selects, is_plain_select, statements_of, writes
+from .sql_text import (
+    Effect,
+    begins_with_write,
+    has_only_plain_selects,
+    is_plain_select,
+    statements_of,
+    writes,
+)
 
 _PROBLEM = (
     "accede: a statement on this connection is not part of the global transaction; connect to "
@@ -26,8 +32,6 @@ _LIFTS_GUARD = re.compile(
     r"|(RE)?SET\b(.*(READ\s+WRITE|read_only)|(\s+(LOCAL|SESSION))?\s*\?)",
     _FLAGS,
 )
-_WRITE = re.compile(r"(INSERT|UPDATE|DELETE|MERGE|TRUNCATE)\b", _FLAGS)
-_LOCKS_ROWS = re.compile(r"\bFOR\s+((NO\s+KEY\s+)?UPDATE|(KEY\s+)?SHARE)\b", _FLAGS)
 # This creates a table even in a read-only transaction.
 _EXPLAINED_CREATE = re.compile(r"EXPLAIN\b.*\bANALY[SZ]E\b.*\b(CREATE|INTO|EXECUTE)\b", _FLAGS)
 _RUNS_AT_COMMIT = re.compile(r"DECLARE\b.*?\bWITH\s+HOLD\b(\s+FOR\b)?", _FLAGS)
@@ -41,17 +45,12 @@ _MYSQL_WRITE_COUNTS = (
 )
 
 
-def refusal(link: Link, text: str = _PROBLEM) -> Exception:
+def refusal(link: Link) -> Exception:
     scope = current_scope()
     # As the proxy does after a failed write, in case the error is caught.
-    if are_on() and scope.xid and not scope.is_finished:
-        scope.roll_back_only(text)
-    return link.unsupported(text)
-
-
-def _check_read(link: Link, is_read_only: bool) -> None:
-    if not is_read_only and (text := refuses("bypass", _PROBLEM)):
-        raise refusal(link, text)
+    if scope.xid and not scope.is_finished:
+        scope.roll_back_only(_PROBLEM)
+    return link.unsupported(_PROBLEM)
 
 
 def guard_for(link: Link, statement: object, can_guard: bool = True) -> Guard | None:
@@ -59,22 +58,16 @@ def guard_for(link: Link, statement: object, can_guard: bool = True) -> Guard | 
     if not (link.is_direct and current_scope().xid):
         return None
     parts, is_nested = statements_of(statement), not link.autocommits()
-    is_write = any(map(_WRITE.match, parts))
     # A standby may have been promoted since its last result.
-    if link.is_standby and not is_write:
+    if link.is_standby and not begins_with_write(statement):
         return None
     if parts and all(map(_CONTROL.match, parts)):
         return None
     is_plain = len(parts) == 1 and is_plain_select(parts[0])
     escapes = any(_escapes_guard(part, is_nested) for part in parts)
-    # Without the checks, the server decides, and allows a write to a temporary table.
-    if escapes or (is_write and are_on()) or not (can_guard or is_plain):
+    if escapes or not link.is_read_only or not (can_guard or is_plain):
         raise refusal(link)
-    _check_read(link, link.parameter("default_transaction_read_only") == "on")
-    # A read-only transaction cannot lock rows.
-    if is_plain and (not can_guard or _LOCKS_ROWS.search(parts[0])):
-        return None
-    return Guard(link, is_nested)
+    return Guard(link, is_nested) if can_guard else None
 
 
 def _escapes_guard(code: str, is_nested: bool) -> bool:
@@ -137,7 +130,8 @@ class MySqlGuard:
             raise refusal(self._link)
         if self._is_read_only is None:
             self._is_read_only = bool(await self._send(_MYSQL_READ_ONLY))
-        _check_read(self._link, self._is_read_only)
+        if not self._is_read_only:
+            raise refusal(self._link)
         if self._link.autocommits() and is_plain:
             await self._close(effects)
         elif self._link.autocommits():

@@ -12,11 +12,12 @@ from typing import Any
 from weakref import WeakKeyDictionary
 
 from .._context.enclosing import note_local_transaction
-from .._context.scope import Scope, attempts, current_scope, inherited_scope
+from .._context.scope import OUTSIDE, Scope, attempts, current_scope, inherited_scope
+from .._context.unmarked import is_serving, warn_of_write
 from .._context.waiting import in_thread
 from .._context.work import Attempt, Work
 from .errors import is_conflict, is_definite, is_refused_write
-from .sql_text import is_one_select
+from .sql_text import begins_with_write, is_one_select
 
 _QUESTION = "SHOW accede.state"
 _DIRECT_QUESTION = (
@@ -25,6 +26,8 @@ _DIRECT_QUESTION = (
 
 # These need no XID, and some drivers refuse a SET in the failed transaction that they end.
 ENDING = re.compile(r"\s*(COMMIT|ROLLBACK)(\s+TO\s+(SAVEPOINT\s+)?\w+)?\s*;?\s*", re.IGNORECASE)
+
+_OWN_DEFAULT = re.compile(r"accede\.xid\W+(required|local)")
 
 _RUNNING = "a statement was still running at the end; wait for the thread or task that sent it"
 _FAILED = "a local transaction had failed and was still open at the end; roll it back, or raise"
@@ -84,6 +87,8 @@ class Link:
         """Grows as the statements of a batch commit, if the driver commits them one by one."""
         self.is_direct = self.parameter("accede.proxy") != "on"
         """It reaches the database itself."""
+        self.has_own_default = False
+        """Its login says `required` or `local`, which then decides about code without a context."""
         self._has_told_xid = False
         self._reads_can_wait = self.parameter("accede.reads") == "wait"
         self._told_reads: str | None = "wait"
@@ -97,6 +102,11 @@ class Link:
     def is_standby(self) -> bool:
         """PostgreSQL reports a promotion only with the result of the next statement."""
         return self.is_direct and self.parameter("in_hot_standby") == "on"
+
+    @property
+    def is_read_only(self) -> bool:
+        """Only by default, so a local transaction may still ask to write."""
+        return self.parameter("default_transaction_read_only") == "on"
 
     def is_pool_reset(self, statement: object) -> bool:
         """Whether a pool sends this by itself when it takes the connection back."""
@@ -132,8 +142,15 @@ class Link:
     async def probe_async(self) -> object:
         return await asyncio.wrap_future(in_thread(self.probe))
 
+    def note_login(self, options: object) -> None:
+        """Takes the startup options or parameters, as a text or a mapping."""
+        self.has_own_default = bool(_OWN_DEFAULT.search(str(options)))
+
     def setting(self, scope: Scope) -> str:
-        return scope.setting
+        # Without a proxy, the capture refuses writes under `local`, even those of tests and seeds.
+        if self.is_direct and (scope.is_implied or scope is OUTSIDE):
+            return ""
+        return "" if scope is OUTSIDE and self.has_own_default else scope.setting
 
     def allow_plain_writes(self) -> None:
         """Lets the local transaction write without an XID, where no statement can ask for that."""
@@ -160,7 +177,8 @@ class Link:
             local = self.local = LocalTransaction(self, commits=state is State.IDLE)
             note_local_transaction(local, lambda it: it._state() is not State.IDLE)
         # Another task may have learned of the commit, but half of this must not become ordinary.
-        if (inherited := inherited_scope()).successor and local.joined in (inherited.xid, "closed"):
+        inherited = inherited_scope()
+        if inherited.xid and inherited.successor and local.joined in (inherited.xid, "closed"):
             scope = inherited
         local.is_running = True
         local.statements += 1
@@ -170,6 +188,9 @@ class Link:
         if not self.is_direct:
             local.join(scope)
         setting = self.setting(scope)
+        needs_mark_later = scope is OUTSIDE and setting == "local" and is_serving.is_set()
+        if needs_mark_later and begins_with_write(statement):
+            warn_of_write()
         # A failed transaction accepts only a rollback, which moves it to no other XID.
         local.joining = None if state is State.FAILED else setting
         if local.joined is None:

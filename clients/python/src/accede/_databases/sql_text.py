@@ -30,6 +30,7 @@ _READS = re.compile(
 )
 _LOCKING_CLAUSE = re.compile(r"\bFOR\s+(NO\s+KEY\s+)?UPDATE\b", re.IGNORECASE)
 _WRITES = re.compile(r"\b(INSERT|UPDATE|DELETE|MERGE|INTO)\b(?!\s*\()", re.IGNORECASE)
+_WRITE = re.compile(r"(INSERT|UPDATE|DELETE|MERGE|TRUNCATE)\b", re.IGNORECASE)
 _PARENTHESIS = re.compile(r"(\.\s*)?([\w$?\x80-\U0010ffff]+)\s*\(")
 _HARMLESS_BEFORE_PARENTHESIS = re.compile(
     "select|from|join|on|using|where|and|or|not|in|exists|any|all|some|array|row|values|as|by|when"
@@ -94,6 +95,10 @@ def only_reads(statement: object) -> bool:
     """For a database that is not hooked, where only what is known to read can be allowed."""
     parts = [_LOCKING_CLAUSE.sub(" ", part) for part in statements_of(statement)]
     return all(_READS.match(part) and not _WRITES.search(part) for part in parts)
+
+
+def begins_with_write(statement: object) -> bool:
+    return any(map(_WRITE.match, statements_of(statement)))
 
 
 def is_one_select(statement: object) -> bool:

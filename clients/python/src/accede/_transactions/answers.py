@@ -6,7 +6,6 @@ import json
 from collections.abc import Callable
 from typing import Any
 
-from .._context.checks import has_level
 from .._databases.registry import has_hooked, only_database
 from .._databases.sql import MYSQL, Statement, adapter
 from .._errors import UsageError
@@ -61,8 +60,6 @@ def choose(database: Any, is_async: bool, title: str) -> Answers | None:
     if database is False:
         return None
     if database is None and not has_hooked():
-        if not has_level():
-            return None
         raise UsageError(
             f"{title} has a key, but no database to keep its results; hook one and pass it as "
             "`database`, or pass database=False to keep them for minutes only"

@@ -1,4 +1,4 @@
-"""Blocks that change the scope without beginning a transaction: `local` and `use_xid`."""
+"""Blocks that change the scope without beginning a transaction: `local`, `job` and `use_xid`."""
 
 from __future__ import annotations
 
@@ -7,14 +7,17 @@ import inspect
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 from typing import Any, cast, overload
+from weakref import WeakSet
 
-from .._context.checks import refuses
 from .._context.deferred import is_generator_function, refuse_deferred
-from .._context.scope import Function, Scope, current_scope, entered
+from .._context.scope import OUTSIDE, Function, Scope, current_scope, entered
 from .._context.work import check_conflict, refuse_abandoned_work
 from .._context.xid import parse_xid
 from .._coordinator.client import default_coordinator, rolled_back
 from .._coordinator.joined_scope import JoinedScope
+
+local_functions: WeakSet[Callable[..., Any]] = WeakSet()
+"""What `local` has returned as a decorator."""
 
 
 @overload
@@ -24,26 +27,33 @@ def local(function: Function) -> Function: ...
 def local(function: Function | None = None) -> Local | Function:
     """Marks writes that belong to no global transaction, for `with` or as a decorator.
 
-    They pass a proxy that requires a transaction, and wait for rows that an undecided one has
-    changed. An enclosing global transaction is suspended meanwhile.
+    They wait for rows that an undecided transaction has changed. An enclosing global transaction
+    is suspended meanwhile, so they survive its rollback. To join it instead, use `job`.
     """
     return Local() if function is None else Local()(function)
 
 
-class Local:
-    """Created by `local`."""
+@overload
+def job() -> Job: ...
+@overload
+def job(function: Function) -> Function: ...
+def job(function: Function | None = None) -> Job | Function:
+    """Marks a scheduled job, a queue worker or a script, for `with` or as a decorator.
 
-    def __init__(self, step_of: str | None = None) -> None:
-        """A saga's step arrives outside the transaction that waits for it, and names its XID."""
-        self._step_of = Scope(step_of) if step_of else None
+    Code that has no context runs as in `local`. Any other keeps its context, so a job that is
+    called inside a transaction joins that.
+    """
+    return Job() if function is None else Job()(function)
 
-    def __call__(self, function: Function) -> Function:
-        return decorate(function, Local, "accede.local")
+
+class _Mark:
+    def _scope(self, outer: Scope) -> Scope | None:
+        """Returns None to stay in the outer scope."""
+        raise NotImplementedError
 
     def __enter__(self) -> None:
-        outer = current_scope()
-        enclosing = outer.transaction or self._step_of
-        self._block = entered(Scope(is_local=True, enclosing=enclosing, undecided=outer.undecided))
+        scope = self._scope(current_scope())
+        self._block = entered(scope) if scope else nullcontext()
         self._block.__enter__()
 
     def __exit__(self, *error: object) -> None:
@@ -56,12 +66,54 @@ class Local:
         self.__exit__()
 
 
+class Local(_Mark):
+    """Created by `local`."""
+
+    def __init__(self, step_of: str | None = None) -> None:
+        """A saga's step arrives outside the transaction that waits for it, and names its XID."""
+        self._step_of = Scope(step_of) if step_of else None
+
+    def __call__(self, function: Function) -> Function:
+        local_functions.add(decorated := decorate(function, Local, "accede.local"))
+        return decorated
+
+    def _scope(self, outer: Scope) -> Scope:
+        enclosing = outer.transaction or self._step_of
+        return Scope(is_local=True, enclosing=enclosing, undecided=outer.undecided)
+
+
+class Job(_Mark):
+    """Created by `job`."""
+
+    def __call__(self, function: Function) -> Function:
+        return decorate(function, Job, "accede.job")
+
+    def _scope(self, outer: Scope) -> Scope | None:
+        has_no_context = outer is OUTSIDE or outer.is_lifespan
+        return Scope(is_local=True, is_implied=True) if has_no_context else None
+
+
+def as_job(function: Function) -> Function:
+    """Like `job`, for a framework's function, whose result is not ours to check."""
+
+    async def run_async(*args: Any, **kwargs: Any) -> Any:
+        with Job():
+            return await function(*args, **kwargs)
+
+    def run(*args: Any, **kwargs: Any) -> Any:
+        with Job():
+            return function(*args, **kwargs)
+
+    wrapper = run_async if inspect.iscoroutinefunction(function) else run
+    return cast(Function, functools.wraps(function)(wrapper))
+
+
 def use_xid(xid: str | None) -> AbstractContextManager[None]:
     """Runs a `with` block in the transaction `xid` without committing it, or in none for None.
 
     A block that becomes rollback-only has no response to report that with. At its end it rolls the
     transaction back, and raises RolledBackError unless it raises something else. A task that
-    outlives the block stays in the transaction until that is decided, unless the checks are on.
+    outlives the block cannot write until the transaction has committed.
     """
     if xid is None:
         outer = current_scope()
@@ -95,9 +147,7 @@ def decorate(function: Function, block: Callable[[], Any], name: str) -> Functio
             "in a `with` statement"
         )
     if inspect.isclass(function):
-        problem = f"{name} covers only the constructor of {function!r}; decorate its methods"
-        if refusal := refuses("decorated class", problem):
-            raise TypeError(refusal)
+        raise TypeError(f"{name} covers only the constructor of {function!r}; decorate its methods")
 
     def check(around: object, result: Any) -> Any:
         # A transaction has further rules.

@@ -12,7 +12,6 @@ from dataclasses import dataclass
 from typing import Any, Union, cast
 from uuid import UUID
 
-from .._context.checks import refuses
 from .._context.scope import Function, Scope, carry, current_scope
 from .._context.waiting import in_thread
 from .._context.work import Work, ask, ask_async, check_conflict, obstacle, pending
@@ -70,12 +69,10 @@ def keyed(function: Function, options: KeyOptions, around: Callable[[Any], Any])
         elif callable(request):
             request = request(*args, **kwargs)
         if options.request is None or (options.request is ARGUMENTS and not request):
-            problem = (
+            raise UsageError(
                 f"transaction {options.name!r} has a key but no request, so a different request "
                 "with that key would get the first result; pass its data as `request`"
             )
-            if refusal := refuses("key without request", problem):
-                raise UsageError(refusal)
         return _Request(options, key, request, results, is_async)
 
     def run(*args: Any, **kwargs: Any) -> Any:
@@ -115,8 +112,7 @@ class _Request:
                 f"{title} cannot compare this request with its retries: {error}; as `request`, "
                 "pass a function of the arguments that returns the request's data"
             ) from None
-        self._choose = functools.partial(answers.choose, options.database, is_async, title)
-        self._answers = self._choose()
+        self._answers = answers.choose(options.database, is_async, title)
         self._is_done = False
         """The first request has committed, but the coordinator has no result."""
         self._joins = current_scope().live_xid is not None
@@ -206,8 +202,6 @@ class _Request:
             scope.roll_back_only(reason)
         if scope.rollback_reason is not None:
             return None
-        # The function itself may have hooked the first database.
-        self._answers = self._answers or self._choose()
         return answers.store(self._id, self._content, self._encode(result))
 
     def _encode(self, result: object) -> bytes:

@@ -11,7 +11,6 @@ from collections.abc import Awaitable, Callable, Coroutine, Iterator
 from contextlib import contextmanager
 from typing import Any, TypeVar, overload
 
-from .._context.checks import has_level, refuses, with_hint
 from .._context.deferred import refuse_deferred
 from .._context.scope import attempts, current_scope, log
 from .._context.waiting import pauses
@@ -33,10 +32,9 @@ def retry(work: Callable[[], Any]) -> Any:
     A conflict is SQLSTATE 40001 or 40P01, or MySQL's error 1213 or 1020. The last error is raised
     at the global transaction's deadline, or after 10 seconds without one. If `work` is
     asynchronous, await the result.
-    The `after_commit` hooks of a failed attempt are dropped. One that has called an action, or
-    another service through a strict client other than to read, is not repeated. Neither is one
-    whose `executemany` has failed after committing some of its rows, or with ACCEDE_SAFETY=1 one
-    that has committed any write to the global transaction.
+    The `after_commit` hooks of a failed attempt are dropped. One that has called an action, called
+    another service other than to read, or committed a write to the global transaction is not
+    repeated. Neither is one whose `executemany` has failed after committing some of its rows.
     """
     retries = _LocalRetries()
     result = repeat(work, retries)
@@ -130,11 +128,9 @@ class _LocalRetries(Retries):
             return None
         # First, so that another thread's call is either seen here or refused.
         self._attempt.is_repeated = True
-        if call := self._attempt.lenient_call:
-            problem = f"accede.retry repeats {call}, which may write twice; move it outside retry"
-            if refuses("repeated call", problem) and not self._attempt.unrepeatable:
-                self._attempt.unrepeatable = with_hint(self._attempt.forbid(call))
-        if has_level() and not self._attempt.unrepeatable:
+        if self._attempt.lenient_call and not self._attempt.unrepeatable:
+            self._attempt.forbid(self._attempt.lenient_call)
+        if not self._attempt.unrepeatable:
             # This notices commits that no hook has seen.
             pending(self._scope)
             if self._attempt.has_written:

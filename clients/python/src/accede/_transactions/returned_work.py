@@ -7,8 +7,6 @@ import concurrent.futures
 from types import CoroutineType
 from typing import Any
 
-from .._context.checks import refuses
-
 _FUTURES = (asyncio.Future, concurrent.futures.Future)
 
 
@@ -21,10 +19,8 @@ def refuse_returned_work(name: str, result: Any) -> None:
         raise TypeError(f"{subject} a coroutine, which would run after it; await it inside")
     if _is_cold_observable(kind):
         raise TypeError(f"{subject} an Observable, which would run after it; run it inside")
-    is_running = issubclass(kind, _FUTURES) and not result.done()
-    problem = f"{subject} a task or a future that was not done; wait for it inside"
-    if is_running and (refusal := refuses("returned work", problem)):
-        raise TypeError(refusal)
+    if issubclass(kind, _FUTURES) and not result.done():
+        raise TypeError(f"{subject} a task or a future that was not done; wait for it inside")
 
 
 def _is_cold_observable(kind: type) -> bool:

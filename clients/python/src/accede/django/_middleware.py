@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import copy
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator
+from contextlib import suppress
 from typing import Any
 
 from asgiref.sync import async_to_sync, iscoroutinefunction, markcoroutinefunction, sync_to_async
@@ -16,7 +17,6 @@ from .._calls.body import BufferedBody
 from .._calls.headers import REFUSAL_TYPE, read_environ, showing_onward_id
 from .._calls.permits import ask_permit, ask_permit_async, is_served_further_out
 from .._calls.response import BufferedResponse, Verdict, refusal_headers
-from .._context.checks import has_level
 from .._context.scope import Resumable, Scope
 from .._errors import InvalidXidError
 
@@ -28,8 +28,8 @@ class XidMiddleware:
     of a call that may have written gets a 424, and does not run.
 
     Invalid headers get a 400. With the setting `ACCEDE_STRICT`, so does a request without a
-    transaction, unless its method is GET, HEAD, OPTIONS or TRACE. With `ACCEDE_LOCAL_BY_DEFAULT`,
-    which ACCEDE_SAFETY=1 implies, other requests without one run under `accede.local`.
+    transaction, unless its method is GET, HEAD, OPTIONS or TRACE. Other requests without one are
+    ordinary, unless `ACCEDE_LOCAL_BY_DEFAULT` is False.
     """
 
     sync_capable = True
@@ -42,7 +42,7 @@ class XidMiddleware:
             )
         self._get_response = get_response
         self._strict = getattr(settings, "ACCEDE_STRICT", False)
-        self._local_by_default = getattr(settings, "ACCEDE_LOCAL_BY_DEFAULT", has_level())
+        self._local_by_default = getattr(settings, "ACCEDE_LOCAL_BY_DEFAULT", True)
         self._is_async = iscoroutinefunction(get_response)
         if self._is_async:
             markcoroutinefunction(self)
@@ -206,16 +206,20 @@ def _leave(scope: Scope, response: Any) -> None:
 def _with_body_in(steps: Resumable, scope: Scope, response: Any) -> Any:
     if not _has_code_in_body(response):
         return response
-    body, close = response.streaming_content, response.close
+    body, closers = response.streaming_content, response._resource_closers
 
     # A generator's `finally` runs here if the client goes away.
     def close_in_scope() -> None:
         try:
             with steps:
-                close()
+                for close in closers:
+                    # As in Django's own `close`.
+                    with suppress(Exception):
+                        close()
         finally:
             scope.end()
 
-    iterate = steps.iterate_async if response.is_async else steps.iterate
-    response.streaming_content, response.close = iterate(body), close_in_scope
+    # Not all of `response.close`, whose `request_finished` must come after the scope's end.
+    response.streaming_content = (steps.iterate_async if response.is_async else steps.iterate)(body)
+    response._resource_closers = [close_in_scope]
     return response

@@ -1,4 +1,4 @@
-"""Makes `transaction.on_commit` wait for the global commit, with ACCEDE_DEFER_ON_COMMIT."""
+"""Makes `transaction.on_commit` wait for the global commit."""
 
 from __future__ import annotations
 
@@ -9,9 +9,10 @@ from typing import Any
 from django.conf import settings
 from django.db.backends.base.base import BaseDatabaseWrapper
 
-from .._context.checks import has_level
 from .._context.scope import attempts, current_scope
+from .._context.unmarked import may_have_lost_xid
 from .._coordinator.client import Outcome
+from .._coordinator.process import opt_outs
 from .._transactions.commit_hooks import register
 from ._aliases import is_outside
 
@@ -24,12 +25,21 @@ def defer_on_commit() -> None:
 
     @functools.wraps(on_local_commit)
     def on_commit(connection: BaseDatabaseWrapper, func: Any, robust: bool = False) -> None:
-        defers = getattr(settings, "ACCEDE_DEFER_ON_COMMIT", has_level())
+        # Without any XID, an existing test still finds its own function among the callbacks.
+        defers = _defers() and may_have_lost_xid()
         if defers and callable(func) and not is_outside(connection.alias):
             func = _deferred(func)
         on_local_commit(connection, func, robust)
 
     wrapper_class.on_commit = on_commit
+    _defers()
+
+
+def _defers() -> bool:
+    defers = bool(getattr(settings, "ACCEDE_DEFER_ON_COMMIT", True))
+    if not defers:
+        opt_outs.add("ACCEDE_DEFER_ON_COMMIT=False")
+    return defers
 
 
 def _deferred(function: Callable[[], object]) -> Callable[[], None]:

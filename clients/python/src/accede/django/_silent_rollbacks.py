@@ -9,7 +9,6 @@ from weakref import WeakSet
 from django.db import Error, transaction
 from django.db.backends.base.base import BaseDatabaseWrapper
 
-from .._context.checks import refuses
 from .._context.scope import current_scope
 from .._databases.connection import State, link_of
 from .._databases.mysql.link import MySqlLink
@@ -71,7 +70,7 @@ def _reason_to_roll_back(connection: Any, xid: str) -> str | None:
         return _HIDDEN if _commit_fails(connection) else None
     # save() also marks the block for a rollback if it fails before it reaches the database.
     if not is_on_purpose and link.local.may_have_open_write():
-        return refuses("atomic", _DROPPED)
+        return _DROPPED
     return None
 
 

@@ -8,7 +8,6 @@ from django.conf import settings
 from django.core import checks
 from django.utils.module_loading import import_string
 
-from .._context.checks import has_level
 from ._middleware import XidMiddleware
 
 _MISSING = (
@@ -26,6 +25,4 @@ def check_middleware(**options: object) -> list[checks.CheckMessage]:
         with suppress(ImportError, TypeError):
             if issubclass(import_string(path), XidMiddleware):
                 return []
-    if has_level():
-        return [checks.Error(_MISSING, hint=_HINT, id="accede.E001")]
-    return [checks.Warning(_MISSING, hint=_HINT, id="accede.W001")]
+    return [checks.Error(_MISSING, hint=_HINT, id="accede.E001")]

@@ -17,7 +17,6 @@ from django.db.backends.signals import connection_created
 
 from .._actions.handlers import handler_contexts
 from .._actions.remote_work import enclosing_write_checks
-from .._context.checks import has_level
 from .._coordinator.late_work import wait_for_decision
 from .._databases.drivers import hook
 from .._databases.errors import mysql_package
@@ -25,11 +24,11 @@ from .._databases.mysql.drivers import hook_and_ask
 from .._databases.pools.psycopg import add_gate
 from .._databases.postgresql.dbapi import ending, hook_all_cursors
 from .._databases.registry import discoveries, note_connection, note_database
-from .._transactions.blocks import local
 from .._transactions.hook import thread_cleanups
 from ._aliases import check_settings, is_outside, joins, may_join
 from ._enclosing import has_written_before, watch_atomic
 from ._on_commit import defer_on_commit
+from ._own_work import mark_own_work
 from ._silent_rollbacks import notice_silent_rollbacks
 from ._sql import is_database, outside_atomic
 from ._system_checks import check_middleware
@@ -42,13 +41,11 @@ class AccedeConfig(AppConfig):
 
     def ready(self) -> None:
         check_settings()
-        # Without the level, a project must also pass `check --fail-level WARNING`.
-        checks.register(check_middleware, deploy=not has_level())
+        checks.register(check_middleware)
         defer_on_commit()
         notice_silent_rollbacks()
         _delay_late_connections()
-        if has_level():
-            _migrate_in_local()
+        mark_own_work()
         # Django raises this if neither driver for PostgreSQL is installed.
         with suppress(ImproperlyConfigured):
             _hook_postgresql_backend()
@@ -77,15 +74,6 @@ def _note_databases() -> None:
 def _discover_default() -> None:
     if is_database(DEFAULT_DB_ALIAS):
         note_database(DEFAULT_DB_ALIAS)
-
-
-@functools.cache
-def _migrate_in_local() -> None:
-    """The proxy would run a migration's DDL, and then refuse the row that records it."""
-    from django.core.management.commands import migrate
-
-    command: Any = migrate.Command
-    command.handle = local(command.handle)
 
 
 @functools.cache

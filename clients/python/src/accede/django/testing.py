@@ -17,7 +17,7 @@ from django.test.runner import DiscoverRunner
 from django.test.utils import iter_test_cases  # type: ignore[attr-defined]
 
 from .._errors import UsageError
-from .._transactions.blocks import local
+from .._transactions.blocks import job
 from ..testing import Environment, current
 from ..testing._environment import URL_VARIABLE
 from ._aliases import joins, may_join
@@ -67,7 +67,7 @@ def environment() -> Iterator[Environment]:
     """Starts `accede dev`, and sends the aliases that join transactions through its proxy.
 
     The server is the one in ACCEDE_TEST_DATABASE_URL, or else each alias's own. The block runs
-    under `local`, so that migrations, fixtures and the tests' own writes pass `required`.
+    as a `job`, so that migrations, fixtures and the tests' own writes are ordinary.
     """
     # Beside PostgreSQL, an alias for MySQL may well be one that connects directly.
     joining = [*filter(joins, connections.all())] or [*filter(may_join, connections.all())]
@@ -88,7 +88,7 @@ def environment() -> Iterator[Environment]:
         for connection, server in zip(joining, wanted):
             url = started.database_urls[servers.index(server)]
             ending.enter_context(_redirected(connection, url))
-        with local():
+        with job():
             yield started
 
 

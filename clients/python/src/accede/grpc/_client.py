@@ -22,10 +22,10 @@ from .._calls.headers import (
     new_call_id,
 )
 from .._calls.outgoing import Call, expect_response, note_lenient_call, note_retryable, note_written
-from .._context import checks
 from .._context.scope import Scope, current_xid
 from .._context.work import Work
 from .._coordinator.late_work import wait_for_decision, wait_for_decision_async
+from .._coordinator.process import note_client
 from .._errors import UsageError
 
 _Codes = Collection[grpc.StatusCode]
@@ -149,6 +149,7 @@ def _result_now(result: Any) -> Any:
 
 class _Settings:
     def __init__(self, strict: bool, allow: _Codes) -> None:
+        note_client(strict)
         self._strict, self._allow = strict, allow
 
 
@@ -201,7 +202,7 @@ class _AioInterceptor(_Settings):
         work = _GrpcCall(details.method, self._strict, self._allow, call_id)
         try:
             call = await continuation(details, request)
-            if self._strict and isinstance(self, _AioUnaryUnary) and checks.are_on():
+            if self._strict and isinstance(self, _AioUnaryUnary):
                 # Only an interceptor that is still running can make the call fail.
                 with suppress(grpc.RpcError):
                     await call

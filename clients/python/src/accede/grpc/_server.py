@@ -14,7 +14,6 @@ from grpc import aio
 from .._calls.headers import MissingXidError, confirmation, read_headers
 from .._calls.permits import ask_permit, ask_permit_async, is_served_further_out
 from .._calls.response import Verdict, refusal_headers
-from .._context.checks import or_level
 from .._context.scope import Resumable, Scope, inherited_scope, log
 from .._errors import InvalidXidError
 from ._status import BufferedStatus
@@ -35,8 +34,8 @@ _SERVER_ERRORS = (
 
 
 class _Interceptor:
-    def __init__(self, *, strict: bool = False, local_by_default: bool | None = None) -> None:
-        self._strict, self._local_by_default = strict, or_level(local_by_default)
+    def __init__(self, *, strict: bool = False, local_by_default: bool = True) -> None:
+        self._strict, self._local_by_default = strict, local_by_default
 
     def _wrap(self, handler: Any, details: Any) -> Any:
         if handler is None or details.method.startswith(_INFRASTRUCTURE):
@@ -60,8 +59,8 @@ class ServerInterceptor(_Interceptor, grpc.ServerInterceptor):
 
     The status OK becomes ABORTED if the call's work is not in the transaction. Invalid metadata
     gets INVALID_ARGUMENT. With `strict`, a call without a transaction gets FAILED_PRECONDITION.
-    Otherwise, with `local_by_default`, which ACCEDE_SAFETY=1 implies, it runs under `accede.local`.
-    A repeat of a call that may have written gets ABORTED, and does not run.
+    Otherwise it is ordinary, unless `local_by_default` is False. A repeat of a call that may have
+    written gets ABORTED, and does not run.
     """
 
     def intercept_service(self, continuation: Any, handler_call_details: Any) -> Any:

@@ -37,7 +37,7 @@ class Dev:
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             stderr=self._log,
-            env={name: it for name, it in os.environ.items() if _is_inherited(name)},
+            env={name: it for name, it in os.environ.items() if not name.startswith("ACCEDE_")},
             # After Ctrl-C, the test runner still drops its database through the proxy.
             start_new_session=True,
         )
@@ -88,10 +88,6 @@ class Dev:
     def _tail(self) -> str:
         self._log.seek(0)
         return self._log.read()[-_SHOWN_BYTES:].decode(errors="replace").strip()
-
-
-def _is_inherited(variable: str) -> bool:
-    return variable in ("ACCEDE_SAFETY", "ACCEDE_CHECKS") or not variable.startswith("ACCEDE_")
 
 
 def _binary() -> str:

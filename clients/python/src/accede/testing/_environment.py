@@ -49,8 +49,7 @@ class Environment:
     "held" or "xa".
 
     Inside the block, this is the default coordinator, and it calls all of the process's `Actions`
-    on a port of their own, whatever their URL and secret. ACCEDE_CHECKS defaults to `all`, and
-    ACCEDE_SAFETY stays as it is.
+    on a port of their own, whatever their URL and secret.
     """
 
     database_url: str
@@ -70,7 +69,6 @@ class Environment:
 
     def __enter__(self) -> Environment:
         with ExitStack() as ending:
-            ending.enter_context(_with_checks())
             self._dev = Dev(self._urls, self._mode)
             ending.callback(self._dev.stop)
             addresses = self._dev.addresses
@@ -156,18 +154,6 @@ def _compare(before: dict[str, str], after: dict[str, str]) -> None:
             f"a write to {', '.join(changed)} has survived the rollback; look for a connection "
             "that is not hooked, a call without the XID, accede.local, or an incomplete cancel"
         )
-
-
-@contextmanager
-def _with_checks() -> Iterator[None]:
-    if os.environ.get("ACCEDE_CHECKS"):
-        yield
-        return
-    os.environ["ACCEDE_CHECKS"] = "all"
-    try:
-        yield
-    finally:
-        os.environ.pop("ACCEDE_CHECKS", None)
 
 
 @contextmanager

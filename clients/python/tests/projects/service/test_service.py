@@ -24,7 +24,7 @@ def engine(accede_env):
     else:
         url = url.set(drivername="postgresql+psycopg")
         engine = create_engine(url, connect_args={"options": "-c accede.xid=required"})
-    with accede.local(), accede.sqlalchemy.install(engine).begin() as db:
+    with accede.sqlalchemy.install(engine).begin() as db:
         db.execute(text("CREATE TABLE stock (product varchar(20) PRIMARY KEY, units int)"))
         db.execute(text("INSERT INTO stock VALUES ('tea', 10)"))
     yield engine
@@ -39,7 +39,6 @@ def take(engine):
 def test_environment_is_the_default_coordinator(accede_env):
     assert os.environ["ACCEDE_COORDINATOR"] == accede_env.coordinator
     assert "ACCEDE_CLIENT_TOKEN" not in os.environ
-    assert os.environ["ACCEDE_CHECKS"] == "all"
 
 
 def test_rolled_back_passes_only_if_no_write_survives(accede_env, engine):

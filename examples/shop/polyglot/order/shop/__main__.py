@@ -1,4 +1,4 @@
-"""Serves one of the two services. Run it with ACCEDE_SAFETY=1.
+"""Serves one of the two services.
 
 python -m shop order LISTEN    with ORDER_DATABASE_URL
 python -m shop front LISTEN    with COORDINATOR, STOCK_URL, ACCOUNT_URL and ORDER_URL

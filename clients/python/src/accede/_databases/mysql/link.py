@@ -31,6 +31,8 @@ _FOUND = {
     Effect.LOCK: Found.ROW_LOCKS,
     Effect.WRITE: Found.WRITES,
 }
+# These stand in for the text, which `Link` would read by PostgreSQL's rules.
+_KEYWORDS: dict[tuple[Effect, ...], str] = {(Effect.READ,): "SELECT", (Effect.WRITE,): "UPDATE"}
 _DEADLOCK, _NOT_SUPPORTED, _READ_ONLY = 1213, 1235, 1792
 
 
@@ -83,7 +85,7 @@ class MySqlLink(Link):
         return not self._has_begun and self._is_automatic()
 
     def setting(self, scope: Scope) -> str:
-        return scope.setting or ("local" if self._is_local else "")
+        return super().setting(scope) or ("local" if self._is_local else "")
 
     def has_lost_writes(self) -> bool:
         """Whether a conflict took earlier writes of a transaction that has not been ended yet."""
@@ -161,7 +163,7 @@ class MySqlLink(Link):
         # Unlike on PostgreSQL, a conflict needs no ROLLBACK unless it took a BEGIN or a write.
         if self._state is State.FAILED and self._lost is None:
             self._state = State.IDLE
-        for query in self.start("SELECT" if effects == [Effect.READ] else None):
+        for query in self.start(_KEYWORDS.get(tuple(effects))):
             rows = await self._send(query.text)
             query.value = rows and rows[0][0]
 

@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import wait
 from contextlib import contextmanager
 
-from ..._context.checks import warn_once
+from ..._context.logs import warn_once
 from ..._context.scope import Scope, current_scope
 from ..._context.waiting import running_loop
 from ..._context.worker_threads import uncounted_thread

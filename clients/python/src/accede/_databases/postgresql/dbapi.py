@@ -25,6 +25,7 @@ def install(driver: Any) -> None:
     if driver not in links:
         if is_psycopg2:
             links[driver] = _Psycopg2Link(driver)
+            links[driver].note_login(driver.info.options)
         elif hasattr(driver, "parameter_statuses"):
             links[driver] = _hook_instances(driver)
         else:
@@ -129,10 +130,11 @@ class DbApiLink(Link):
     def tell_now(self) -> None:
         """For statements that bypass the hook, which would otherwise run under the last XID."""
         driver, scope = self._driver(), current_scope()
-        if scope.setting != self.told or self.must_tell_reads(scope.reads):
+        setting = self.setting(scope)
+        if setting != self.told or self.must_tell_reads(scope.reads):
             # After a BEGIN, the driver would refuse to change the isolation level.
             autocommit, driver.autocommit = driver.autocommit, True
-            self._send(self.tell(scope.setting, scope.reads))
+            self._send(self.tell(setting, scope.reads))
             # After an error the pool discards the connection.
             driver.autocommit = autocommit
 

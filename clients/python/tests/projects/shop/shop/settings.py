@@ -19,6 +19,5 @@ DATABASES = {
 }
 if os.environ.get("SHOP_ENGINE") == "mysql":
     DATABASES["default"] |= {"ENGINE": "django.db.backends.mysql", "USER": "root", "OPTIONS": {}}
-ACCEDE_LOCAL_BY_DEFAULT = True
 ACCEDE_TEST_MODE = os.environ.get("SHOP_MODE")
 TEST_RUNNER = "accede.django.testing.Runner"

@@ -1,4 +1,4 @@
-"""ACCEDE_SAFETY=1, except for the rule that a call runs once."""
+"""The safe defaults, and the options that turn them off."""
 
 import os
 import socket
@@ -17,6 +17,7 @@ import pytest
 import requests
 import sqlalchemy as sa
 import tomllib
+from django.core.checks import run_checks
 from django.db.transaction import on_commit
 from django.test import override_settings
 from engines import ASYNC, MYSQL_ASYNC, MYSQL_SYNC, SYNC, on_every_driver
@@ -46,7 +47,6 @@ import accede.requests
 import accede.sqlalchemy
 import accede.wsgi
 from accede._context.scope import current_scope
-from accede.testing import Environment
 
 MANIFEST = tomllib.loads((Path(__file__).parents[1] / "pyproject.toml").read_text())
 
@@ -56,26 +56,11 @@ def python(*arguments, cwd=None, **variables):
     return subprocess.run(command, cwd=cwd, env=environment, capture_output=True, text=True)
 
 
-def test_an_unknown_level_stops_the_import():
-    assert '"2" is not a level' in python("-c", "import accede", ACCEDE_SAFETY="2").stderr
-
-
-def test_the_level_implies_the_checks_and_offers_no_way_around_them(monkeypatch):
-    keyed = accede.transaction("test", key=unique, database=False)(lambda: 1)
-    monkeypatch.setenv("ACCEDE_CHECKS", "warn")
-    for no_level in ("", "0"):
-        monkeypatch.setenv("ACCEDE_SAFETY", no_level)
-        assert keyed() == 1
-    monkeypatch.setenv("ACCEDE_SAFETY", "1")
-    with pytest.raises(accede.UsageError, match=r"as `request`$"):
-        keyed()
-
-
 @pytest.mark.parametrize(
     ("install", "new"),
     [(accede.requests.install, requests.Session), (accede.httpx.install, httpx.Client)],
 )
-def test_a_client_is_strict_unless_its_code_says_otherwise(level, install, new, monkeypatch):
+def test_a_client_is_strict_unless_its_code_says_otherwise(install, new, monkeypatch):
     @accede.transaction("test")
     def call(**options):
         with install(new(), **options) as client:
@@ -92,12 +77,12 @@ def test_a_client_is_strict_unless_its_code_says_otherwise(level, install, new, 
 @pytest.mark.parametrize(
     ("options", "expected"), [({}, True), ({"local_by_default": False}, False)]
 )
-def test_a_request_is_local_unless_its_code_says_otherwise(level, options, expected):
+def test_a_request_is_local_unless_its_code_says_otherwise(options, expected):
     app = accede.wsgi.XidMiddleware(lambda *_: [current_scope().is_local], **options)
     assert app({"REQUEST_METHOD": "POST"}, None) == [expected]
 
 
-def test_djangos_commit_hooks_wait_unless_the_settings_say_otherwise(level):
+def test_djangos_commit_hooks_wait_unless_the_settings_say_otherwise():
     ran = []
     with rolled_back():
         on_commit(lambda: ran.append("default"))
@@ -115,7 +100,7 @@ def test_djangos_commit_hooks_wait_unless_the_settings_say_otherwise(level):
     ],
     ids=["at", "held", "mysql"],
 )
-def test_a_pool_whose_url_says_local_returns_to_that(level, url, direct_url, mode):
+def test_a_pool_whose_url_says_local_returns_to_that(url, direct_url, mode):
     def write(url, email):
         with engines[url].begin() as connection:
             connection.exec_driver_sql(insert(prefix + email))
@@ -166,13 +151,13 @@ def check_retry(engine, prefix):
     assert emails(prefix, url) == {"earlier", "second"}
 
 
-test_retry_repeats_only_what_has_committed_nothing = pytest.mark.usefixtures("level")(
-    on_every_driver(check_retry, drivers=SYNC + ASYNC + MYSQL_SYNC + MYSQL_ASYNC)
+test_retry_repeats_only_what_has_committed_nothing = on_every_driver(
+    check_retry, drivers=SYNC + ASYNC + MYSQL_SYNC + MYSQL_ASYNC
 )
 
 
 @pytest.mark.parametrize("url", [PROXY_URL, HELD_URL], ids=["at", "held"])
-def test_only_the_outer_retry_has_committed_the_write_before_an_inner_one(level, url):
+def test_only_the_outer_retry_has_committed_the_write_before_an_inner_one(url):
     def inner():
         with connection.transaction():
             connection.execute(conflicts.pop() if conflicts else insert(unique()))
@@ -193,7 +178,7 @@ def test_only_the_outer_retry_has_committed_the_write_before_an_inner_one(level,
     assert not conflicts
 
 
-def test_retry_survives_a_deadlock_on_mysql(level):
+def test_retry_survives_a_deadlock_on_mysql():
     def run(statements):
         with engine.begin() as connection:
             for statement in statements:
@@ -204,7 +189,7 @@ def test_retry_survives_a_deadlock_on_mysql(level):
     survive_a_deadlock(run, accede.transaction("test")(accede.retry))
 
 
-def test_a_key_without_a_database_is_refused_before_the_begin(level, monkeypatch):
+def test_a_key_without_a_database_is_refused_before_the_begin(monkeypatch):
     monkeypatch.setattr("accede._transactions.answers.has_hooked", lambda: False)
     keyed = partial(accede.transaction, "test", key=unique(), request=1)
     assert keyed(database=False)(lambda: 1)() == 1
@@ -213,58 +198,45 @@ def test_a_key_without_a_database_is_refused_before_the_begin(level, monkeypatch
         keyed()(lambda: 1)()
 
 
-def test_each_call_describes_its_process_also_after_a_fork(tmp_path):
+def test_each_call_describes_its_process_and_its_opt_outs_also_after_a_fork(tmp_path):
     def respond(path, headers, request):
         described.append(dict(parse_qsl(headers["accede-process"])))
         return 200, {}, post(path, request).json()
 
     (tmp_path / "süß.py").write_text("""if True:
-        import os, accede
+        import os, requests, accede.requests
         os.chdir("/")
         if child := os.fork():
             os.waitpid(child, 0)
-            os.environ.update(OTEL_SERVICE_NAME="&" * 101, ACCEDE_SAFETY="1")
+            os.environ.update(OTEL_SERVICE_NAME="&" * 101)
+            accede.requests.install(requests.Session(), strict=False)
+            import django.conf
+            apps = ["accede.django"]
+            django.conf.settings.configure(INSTALLED_APPS=apps, ACCEDE_DEFER_ON_COMMIT=False)
+            django.setup()
         with accede.transaction("test"):
             print(os.getpid(), flush=True)
     """)
     described = []
     with http_server(respond) as address:
         variables = {"ACCEDE_COORDINATOR": address, "OTEL_SERVICE_NAME": ""}
+        variables |= {"ACCEDE_SAFETY": "ignored", "ACCEDE_CHECKS": "warn"}
         child, parent = python("süß.py", cwd=tmp_path, **variables).stdout.split()
     assert all(it.pop("uptime_ms").isdecimal() for it in described)
     same = {"library": "python", "version": MANIFEST["project"]["version"]}
     same["host"] = socket.gethostname()
+    opted_out = {"safety": "0", "opted_out": "ACCEDE_DEFER_ON_COMMIT=False,strict=False"}
     assert described == [
-        *[{**same, "safety": "0", "name": f"{tmp_path.name}/süß.py", "pid": child}] * 2,
-        *[{**same, "safety": "1", "name": "&" * 100, "pid": parent}] * 2,
+        *[{**same, "safety": "1", "name": f"{tmp_path.name}/süß.py", "pid": child}] * 2,
+        *[{**same, **opted_out, "name": "&" * 100, "pid": parent}] * 2,
     ]
 
 
 @pytest.mark.parametrize(
-    ("safety", "middleware", "flags", "found"),
-    [
-        ("1", [], [], "accede.E001"),
-        ("1", ["accede.django.XidMiddleware"], [], None),
-        ("0", [], [], None),
-        ("0", ["os.getpid", "missing.Middleware"], ["--deploy"], "accede.W001"),
-    ],
+    ("middleware", "is_missing"),
+    [(["accede.django.XidMiddleware"], False), (["os.getpid", "missing.Middleware"], True)],
 )
-def test_djangos_check_reports_a_missing_middleware(tmp_path, safety, middleware, flags, found):
-    settings = f"SECRET_KEY = 'a'\nINSTALLED_APPS = ['accede.django']\nMIDDLEWARE = {middleware}"
-    (tmp_path / "own.py").write_text(settings)
-    check = ["-m", "django", "check", "--settings", "own", "--fail-level", "WARNING", *flags]
-    result = python(*check, cwd=tmp_path, ACCEDE_SAFETY=safety)
-    assert found in result.stderr if found else result.returncode == 0, result.stderr
-
-
-def test_the_test_environment_passes_the_level_on(level, monkeypatch):
-    monkeypatch.setenv("ACCEDE_BIN", os.environ["ACCEDE_TEST_DAEMON"])
-    with (
-        Environment(f"{DIRECT_URL.rpartition('/')[0]}/{unique()}", mode="held") as environment,
-        accede.psycopg.install(psycopg.connect(environment.database_url)) as connection,
-    ):
-        with accede.local(), connection.transaction():
-            connection.execute("CREATE TABLE customer (email text PRIMARY KEY)")
-        with pytest.raises(psycopg.Error, match="accede"), connection.transaction():
-            connection.execute(insert("lost"))
-    assert os.environ["ACCEDE_SAFETY"] == "1"
+def test_djangos_check_reports_a_missing_middleware(middleware, is_missing):
+    with override_settings(MIDDLEWARE=middleware):
+        found = [message.id for message in run_checks()]
+    assert ("accede.E001" in found) == is_missing

@@ -1,0 +1,70 @@
+"""Hooks an optional library whether it is imported before or after this package."""
+
+from __future__ import annotations
+
+import importlib.util
+import sys
+from collections.abc import Callable
+from importlib.machinery import ModuleSpec
+from types import ModuleType
+from typing import Any, TypeVar
+
+from ._context.scope import log
+
+_Hook = TypeVar("_Hook", bound=Callable[[Any], None])
+
+_waiting: dict[str, Callable[[Any], None]] = {}
+
+
+def when_imported(name: str) -> Callable[[_Hook], _Hook]:
+    """Decorates a function that takes the module. It does not import the module."""
+
+    def register(hook: _Hook) -> _Hook:
+        if module := sys.modules.get(name):
+            _run(hook, module)
+        else:
+            _waiting[name] = hook
+        return hook
+
+    return register
+
+
+def _run(hook: Callable[[Any], None], module: ModuleType) -> None:
+    try:
+        hook(module)
+    except AttributeError as error:
+        log.warning("cannot hook this version of %s, so use accede.job: %s", module.__name__, error)
+
+
+class _Finder:
+    """Lets the other finders find a module, and only replaces its loader."""
+
+    def find_spec(self, name: str, path: object = None, target: object = None) -> ModuleSpec | None:
+        # Removed meanwhile, because the search comes here again.
+        if not (hook := _waiting.pop(name, None)):
+            return None
+        try:
+            spec: Any = importlib.util.find_spec(name)
+        finally:
+            _waiting[name] = hook
+        if not (spec and hasattr(spec.loader, "exec_module")):
+            return None
+        spec.loader = _Loader(spec.loader, hook)
+        found: ModuleSpec = spec
+        return found
+
+
+class _Loader:
+    def __init__(self, loader: Any, hook: Callable[[Any], None]) -> None:
+        self._loader, self._hook = loader, hook
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._loader, name)
+
+    def exec_module(self, module: Any) -> None:
+        module.__loader__ = module.__spec__.loader = self._loader
+        self._loader.exec_module(module)
+        _run(self._hook, module)
+
+
+sys.meta_path.insert(0, _Finder())

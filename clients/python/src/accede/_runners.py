@@ -1,0 +1,102 @@
+"""Marks the work of task workers, test runners and the like as a `job`.
+
+These have no place for a middleware, so importing the package is enough.
+"""
+
+from __future__ import annotations
+
+import functools
+from typing import Any
+
+from ._context.scope import OUTSIDE, current_scope, entered
+from ._context.unmarked import note_worker
+from ._imports import when_imported
+from ._transactions.blocks import as_job, job, local_functions
+
+
+@when_imported("multiprocessing.process")
+def _hook_processes(module: Any) -> None:
+    plain_start = module.BaseProcess.start
+
+    @functools.wraps(plain_start)
+    def start(worker: Any) -> None:
+        note_worker(worker)
+        # A pool forks in whichever call needs a worker first, whose context the worker would keep
+        # for the work of all other callers.
+        scope = current_scope()
+        with entered(scope if scope.is_local and not scope.is_implied else OUTSIDE):
+            plain_start(worker)
+
+    module.BaseProcess.start = start
+
+
+@when_imported("unittest.suite")
+def _hook_unittest(module: Any) -> None:
+    """This also covers the workers of Django's `test --parallel`."""
+    module.TestSuite.run = as_job(module.TestSuite.run)
+
+
+@when_imported("flask.cli")
+def _hook_flask_commands(module: Any) -> None:
+    module.AppGroup.main = as_job(module.AppGroup.main)
+
+
+@when_imported("celery.worker.worker")
+def _hook_celery_main_thread(module: Any) -> None:
+    module.WorkController.start = as_job(module.WorkController.start)
+
+
+@when_imported("celery.beat")
+def _hook_celery_beat(module: Any) -> None:
+    module.Service.start = as_job(module.Service.start)
+
+
+@when_imported("celery.app.task")
+def _hook_celery_tracers(module: Any) -> None:
+    """In every pool, the tracer runs a task with its signals, its handlers and its backend."""
+
+    def get(task: Any) -> Any:
+        tracer = vars(task).get("__trace__")
+        return tracer and as_job(tracer)
+
+    def put(task: Any, tracer: Any) -> None:
+        vars(task)["__trace__"] = tracer
+
+    # Not `build_tracer`, which other modules may have imported by now.
+    module.Task.__trace__ = property(get, put)
+
+
+@when_imported("celery.concurrency.base")
+def _hook_celery_callbacks(module: Any) -> None:
+    """A pool's own threads report a task's start and its failure."""
+    plain_apply = module.BasePool.apply_async
+
+    @functools.wraps(plain_apply)
+    def apply_async(*args: Any, **options: Any) -> Any:
+        callbacks = {name: it for name, it in options.items() if name.endswith("callback") and it}
+        return plain_apply(*args, **options | {name: as_job(it) for name, it in callbacks.items()})
+
+    module.BasePool.apply_async = apply_async
+
+
+@when_imported("celery.worker.request")
+def _hook_celery_revocations(module: Any) -> None:
+    """The timer's thread records that a delayed task has expired or was revoked."""
+    module.Request.revoked = as_job(module.Request.revoked)
+
+
+@when_imported("celery.app.base")
+def _hook_celery_decorator(module: Any) -> None:
+    """Directly below `@app.task`, `local` is only meant for the worker.
+
+    If it stepped out of a caller's transaction, the task's writes would survive a rollback.
+    """
+    plain_task = module.Celery._task_from_fun
+
+    @functools.wraps(plain_task)
+    def task_from_fun(app: Any, fun: Any, *args: Any, **kwargs: Any) -> Any:
+        if hasattr(fun, "__wrapped__") and fun in local_functions:
+            fun = job(fun.__wrapped__)
+        return plain_task(app, fun, *args, **kwargs)
+
+    module.Celery._task_from_fun = task_from_fun

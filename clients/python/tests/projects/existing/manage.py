@@ -1,0 +1,9 @@
+"""A Django project whose own tests test_testing.py runs, with this file and with pytest-django."""
+
+import os
+import sys
+
+from django.core.management import execute_from_command_line
+
+os.environ.setdefault("DJANGO_SETTINGS_MODULE", "notes.settings")
+execute_from_command_line(sys.argv)
