@@ -9,6 +9,7 @@ import (
 
 	"accede/internal/gate"
 	"accede/internal/hooks"
+	"accede/internal/process"
 	"accede/internal/scope"
 )
 
@@ -17,6 +18,7 @@ var owned sync.Map
 
 // newScope takes nil for the default client.
 func newScope(kind scope.Kind, xid XID, deadline time.Time, client *Client) *scope.Scope {
+	process.NoteXID()
 	ask := func() hooks.Answer { return askDecision(client, xid) }
 	list := &hooks.List{XID: xid.String(), Deadline: deadline, Ask: ask}
 	user := &gate.User{
@@ -60,16 +62,29 @@ func WithXID(ctx context.Context, xid XID) context.Context {
 }
 
 // Suspend returns a context that belongs to no transaction. It keeps the deadline and values of ctx.
-// A proxy that requires a transaction refuses its writes, unlike those under [Local].
+// Once the process has had an XID, the proxy refuses its writes, unlike those under [Local].
 func Suspend(ctx context.Context) context.Context {
 	return scope.StepOut(ctx, scope.Suspended, scope.From(ctx))
 }
 
-// Local returns a context for writes that belong to no global transaction, even inside one. They pass a proxy
-// that requires a transaction, and their commit waits for undecided rows. It fails with SQLSTATE 40001 if
-// such a row is rolled back; see [Retry]. Calls to other services carry no XID.
+// Local returns a context for writes that belong to no global transaction, even inside one. Their commit
+// waits for undecided rows, and fails with SQLSTATE 40001 if such a row is rolled back; see [Retry].
+// Calls to other services carry no XID.
 func Local(ctx context.Context) context.Context {
 	return scope.StepOut(ctx, scope.Local, scope.From(ctx))
+}
+
+// Job marks one run of a scheduled job, a queue's worker or a script. If ctx comes from neither a transaction,
+// a request nor another mark, the result writes as under [Local]. Otherwise it is ctx, so a job that is called
+// inside a transaction joins it.
+//
+// While a [Transaction] that began with the result runs, the result counts as a context that has lost the XID.
+// So do not share it between runs. A process that has never had an XID needs no mark.
+func Job(ctx context.Context) context.Context {
+	if scope.From(ctx) != nil {
+		return ctx
+	}
+	return scope.With(ctx, &scope.Scope{Kind: scope.Job})
 }
 
 // RollBackOnly makes the transaction of ctx roll back, even if its function succeeds. [Transaction]

@@ -3,8 +3,8 @@
 // [Transaction] begins and ends a transaction. Its [XID] travels in a [context.Context]:
 // [Transport] adds it to outgoing requests, [Middleware] reads it from incoming ones, and the
 // packages [accede/accedepgx] and [accede/accedesql] pass it to `accede proxy`, which records how to
-// undo each write. [Local] marks the writes that belong to no global transaction.
-// Run the service and the proxy with ACCEDE_SAFETY=1.
+// undo each write. [Job] and [Local] mark the writes that belong to no global transaction. The proxy
+// refuses other writes without an XID, unless they come from a request, or the process has never had an XID.
 //
 // [Publish] and [Receive] send and handle reliable messages, and [AfterCommit] defers other work
 // until the transaction has committed. [Define] adds calls that are confirmed or canceled with the

@@ -8,7 +8,7 @@ import (
 // ErrNoTransaction means that a function which needs a global transaction was called outside one.
 var ErrNoTransaction = errors.New("the context belongs to no global transaction")
 
-var errShadowed = errors.New("the context is that of a request which is running a transaction; " +
+var errShadowed = errors.New("the context is that of a request or job which is running a transaction; " +
 	"pass the context that Transaction gave to its function, or one from Local")
 
 // BeginError means that no transaction was begun, and the function was not called in it.

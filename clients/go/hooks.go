@@ -18,8 +18,8 @@ import (
 // In a called service they run in the background, which asks the coordinator for the outcome. So they
 // do if the outcome is unknown, or a held session's rows are not visible yet when the commit returns.
 //
-// It fails if 10,000 hooks are already waiting, and then makes the transaction rollback-only. Under
-// [Middleware.LocalByDefault], it also fails with the request's own context while that runs a transaction.
+// It fails if 10,000 hooks are already waiting, and then makes the transaction rollback-only. It also
+// fails with the own context of a request or [Job] while that runs a transaction.
 func AfterCommit(ctx context.Context, hook func(context.Context) error) error {
 	return addHook(ctx, hooks.Commit, hook)
 }

@@ -8,7 +8,6 @@ import (
 	"errors"
 	"fmt"
 
-	"accede/internal/checks"
 	"accede/internal/database"
 	"accede/internal/exactjson"
 	"accede/internal/scope"
@@ -50,13 +49,14 @@ func WithResult[R any](result *R) Option {
 type Database interface{ database.DB }
 
 // WithDatabase sets where the result of [WithKey] is kept for a week. The default is the process's only
-// pool from accedepgx.NewPool or accedesql.Open. If it has hooked anything else, this option is required.
+// pool from accedepgx.NewPool or accedesql.Open. Without exactly one, this option or
+// [WithoutDatabase] is required.
 func WithDatabase(db Database) Option {
 	return func(o *options) { o.key.db, o.key.hasNoDB = db, false }
 }
 
 // WithoutDatabase leaves the key of [WithKey] to the coordinator, which by default forgets it after ten
-// minutes. A process that has hooked no database needs this option with ACCEDE_SAFETY=1, and otherwise implies it.
+// minutes.
 func WithoutDatabase() Option {
 	return func(o *options) { o.key.db, o.key.hasNoDB = nil, true }
 }
@@ -91,11 +91,8 @@ func (o keyOptions) resolve(name string) (*key, error) {
 		return nil, err
 	}
 	if !o.hasRequest {
-		mistake := fmt.Sprintf("the key of %q has no request, so a different request with the same key would pass "+
+		return nil, fmt.Errorf("the key of %q has no request, so a different request with the same key would pass "+
 			"for a duplicate; pass WithRequest", name)
-		if err := checks.KeyWithoutRequest.Trip(mistake); err != nil {
-			return nil, err
-		}
 	}
 	request, err := exactjson.Export(o.request)
 	if err == nil {
@@ -107,10 +104,6 @@ func (o keyOptions) resolve(name string) (*key, error) {
 	if o.db == nil && !o.hasNoDB {
 		if o.db, err = database.Default(); err != nil {
 			return nil, err
-		}
-		if o.db == nil && checks.HasLevel() {
-			return nil, errors.New("its key has no database, so a late duplicate would run again; hook a pool or pass " +
-				"WithDatabase, or pass WithoutDatabase if the coordinator's memory of ten minutes is enough")
 		}
 	}
 	id := "accede-key\x00" + name + "\x00" + *o.text
@@ -183,12 +176,6 @@ func (k *key) once(ctx context.Context, work func(context.Context) error, object
 	if k.result != nil {
 		if result, err = k.encodeResult(); err != nil {
 			return nil, &RolledBackError{XID: XID(s.XID), Reason: "REQUESTED", Detail: err.Error()}
-		}
-	}
-	if k.db == nil && !k.hasNoDB {
-		if db, err := database.Default(); db != nil || err != nil {
-			s.RollBackOnly("it began before the database that should keep its key was hooked; pass WithDatabase")
-			return nil, nil
 		}
 	}
 	return result, k.remember(ctx, result)

@@ -9,22 +9,23 @@ import (
 	"runtime/debug"
 	"strings"
 
-	"accede/internal/checks"
+	"accede/internal/process"
 	"accede/internal/scope"
 )
 
 // Middleware runs each request in the transaction that its headers name. It trusts the caller, so
 // keep that header away from public routes.
+//
+// A request without an XID writes as under [Local], and so do the goroutines that outlive it. While a [Transaction]
+// runs, the request's own context counts as one that has lost the XID. So does that of a request from a strict
+// client which may have lost its own.
 type Middleware struct {
 	// Strict refuses a request without an XID, unless its method is GET, HEAD, OPTIONS or TRACE. In a
 	// process with [Actions], one with a callback's webhook-id passes unverified, in no transaction.
 	Strict bool
-	// LocalByDefault runs a request without an XID under [Local]. That includes the goroutines that
-	// outlive it. While a [Transaction] runs, the request's own context counts as one that has lost the XID. So does
-	// that of a request from a strict client which was in no transaction, nor under Local or Suspend.
-	// ACCEDE_SAFETY=1 implies it.
+	// LocalByDefault restores the default inside a middleware that has NoLocalByDefault.
 	LocalByDefault bool
-	// NoLocalByDefault turns LocalByDefault off, even with ACCEDE_SAFETY=1.
+	// NoLocalByDefault leaves a request without an XID unmarked, so that only its writes under [Local] pass.
 	NoLocalByDefault bool
 	// Client starts calls, registers actions, rolls back after a failure, and asks for the outcomes that hooks wait for.
 	// If it is nil, the [DefaultClient] does.
@@ -49,9 +50,8 @@ func StrictHandler(next http.Handler) http.Handler { return Middleware{Strict: t
 // or next panics. The 424 of a request that is rollback-only keeps the handler's body. An error response
 // is kept, and gets the [RollBackOnlyHeader].
 //
-// After a write, a 5xx, 408, 429 or panic rolls the transaction back before the response leaves. With
-// ACCEDE_SAFETY=1, so does any other error status. It becomes 424 unless the coordinator confirms that.
-// [SafeToRepeat] exempts a request.
+// After a write, an error status or a panic rolls the transaction back before the response leaves. It becomes
+// 424 unless the coordinator confirms that. [SafeToRepeat] exempts a request.
 //
 // A body over 1 MiB, an event stream and a hijacked connection are released early.
 // Later writes to the database are then refused, and a failure aborts the connection.
@@ -64,8 +64,7 @@ func (m Middleware) Handler(next http.Handler) http.Handler {
 		}
 		ctx := scope.With(scope.WithLocals(r.Context()), s)
 		if isNew {
-			s.IsServing.Store(true)
-			defer s.IsServing.Store(false)
+			defer startServing(s, r.Header, isSafe(r.Method))()
 		}
 		if !isNew || !s.HasXID() {
 			next.ServeHTTP(w, r.WithContext(ctx))
@@ -108,8 +107,7 @@ func withOnwardCallID(r *http.Request, s *scope.Scope) *http.Request {
 // Serve runs one request or message of a server that does not use net/http. Respond after it has
 // returned. The error is that of handle, a [*HeaderError] or an [*IncompleteError]. If handle
 // fails and the transaction must roll back whatever the caller makes of that, both errors are joined.
-// After a write, a panic rolls the transaction back. An error does so only with ACCEDE_SAFETY=1, so call
-// [RollBackOnly] before you return one that the caller may retry. Unless the coordinator confirms the rollback,
+// After a write, an error or a panic rolls the transaction back. Unless the coordinator confirms the rollback,
 // the result is only the IncompleteError, so that the response is not one that a transport retries.
 //
 // If the context of handle has an XID, put that into the [JoinedHeader] of the response, and copy the request's
@@ -123,8 +121,7 @@ func (m Middleware) Serve(ctx context.Context, headers http.Header, handle func(
 		return err
 	}
 	if isNew {
-		s.IsServing.Store(true)
-		defer s.IsServing.Store(false)
+		defer startServing(s, headers, false)()
 	}
 	if !isNew || !s.HasXID() {
 		return handle(scope.With(ctx, s))
@@ -171,25 +168,42 @@ func (m Middleware) Serve(ctx context.Context, headers http.Header, handle func(
 	return err
 }
 
+// startServing records that the handler of a new scope runs, until the result is called.
+func startServing(s *scope.Scope, headers http.Header, isSafe bool) (end func()) {
+	process.NoteRequest()
+	endLost := func() {}
+	if !s.HasXID() && !isSafe && hasLostXID(headers) {
+		// Code without a context may be working for this request.
+		endLost = process.StartLostRequest()
+	}
+	s.IsServing.Store(true)
+	return func() {
+		s.IsServing.Store(false)
+		endLost()
+	}
+}
+
+func hasLostXID(headers http.Header) bool { return len(headerValues(headers, scope.LostHeader)) > 0 }
+
 // scopeFor returns the scope of a request, and whether it is a new one that the caller must end.
 func (m Middleware) scopeFor(ctx context.Context, headers http.Header, isSafe bool) (*scope.Scope, bool, error) {
 	xid, err := readXID(headers)
 	// Middleware for one route may run inside that for all routes.
 	outer := scope.Original(ctx)
-	isLocal := outer.Is(scope.Local) || (!m.NoLocalByDefault && (m.LocalByDefault || checks.HasLevel() || outer.IsLocal()))
+	isLocal := outer.Is(scope.Local) || (!m.NoLocalByDefault && (m.LocalByDefault || !outer.Is(scope.Unmarked)))
 	switch {
 	case err != nil:
 		return nil, false, &HeaderError{err.Error()}
 	case xid == 0 && m.Strict && isCallback(headers):
-		// Nothing has verified it yet, so it does not get to write as LocalByDefault would let it.
-		return nil, false, nil
+		// Nothing has verified it yet, so it does not get to write as other requests do.
+		return &scope.Scope{Kind: scope.Unmarked}, true, nil
 	case xid == 0 && m.Strict && !isSafe:
 		return nil, false, &HeaderError{"this service requires a transaction, and the request has no header " + Header +
 			"; nothing was done. Make the call inside a transaction, with a client that sends the header"}
-	case xid == 0 && isLocal && len(headerValues(headers, scope.LostHeader)) == 0:
+	case xid == 0 && isLocal && !hasLostXID(headers):
 		return &scope.Scope{Kind: scope.LocalByDefault, IsSafe: isSafe && !outer.Is(scope.Local)}, true, nil
 	case xid == 0:
-		return nil, false, nil
+		return &scope.Scope{Kind: scope.Unmarked}, true, nil
 	case outer.MustBeJoined() && outer.Kind == scope.Request && XID(outer.XID) == xid:
 		return outer, false, nil
 	}

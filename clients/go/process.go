@@ -9,7 +9,7 @@ import (
 	"strings"
 	"time"
 
-	"accede/internal/checks"
+	"accede/internal/process"
 )
 
 var (
@@ -31,11 +31,11 @@ func nameProgram() string {
 
 // describeProcess returns what `accede status` shows about this process.
 func describeProcess() string {
-	level := 0
-	if checks.HasLevel() {
-		level = 1
+	safety := "1"
+	if optOuts := process.OptOuts(); len(optOuts) > 0 {
+		safety = "0&opted_out=" + url.QueryEscape(strings.Join(optOuts, ","))
 	}
 	name := fmt.Sprintf("%.100s", cmp.Or(os.Getenv("OTEL_SERVICE_NAME"), programName))
-	return fmt.Sprintf("library=go&version=%s&safety=%d&name=%s&host=%s&pid=%d&uptime_ms=%d",
-		Version, level, url.QueryEscape(name), url.QueryEscape(hostname), os.Getpid(), time.Since(loaded).Milliseconds())
+	return fmt.Sprintf("library=go&version=%s&safety=%s&name=%s&host=%s&pid=%d&uptime_ms=%d",
+		Version, safety, url.QueryEscape(name), url.QueryEscape(hostname), os.Getpid(), time.Since(loaded).Milliseconds())
 }

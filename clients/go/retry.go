@@ -6,7 +6,6 @@ import (
 	"math/rand/v2"
 	"time"
 
-	"accede/internal/checks"
 	"accede/internal/scope"
 	"accede/internal/session"
 )
@@ -18,8 +17,6 @@ const (
 
 	inFailedTransaction = "25P02"
 	globallyRolledBack  = "40000"
-
-	repeatsCall = "the attempt's call through a lenient client would take effect twice if Retry repeated it; call that outside Retry"
 )
 
 // Retry runs work, and runs it again after an error with SQLSTATE 40001 or 40P01. work must be one
@@ -27,10 +24,9 @@ const (
 //
 // It returns the last error at the transaction's deadline, or after ten seconds if there is none. It
 // also stops when ctx ends or the transaction is rollback-only. Inside a transaction, it drops the
-// [AfterCommit] hooks of each attempt that fails. A conflict in an attempt that has called an action,
-// or another service through a strict client, is not retried, and makes the transaction rollback-only.
-// GET, HEAD, OPTIONS and TRACE do not count as such a call. With ACCEDE_SAFETY=1, the same holds after a lenient
-// client's call, and after a write that has committed to a global transaction.
+// [AfterCommit] hooks of each attempt that fails. A conflict in an attempt that has called an action
+// or another service, or has committed a write to a global transaction, is not retried, and makes the
+// transaction rollback-only. GET, HEAD, OPTIONS and TRACE do not count as such a call.
 // On MySQL, a text with several statements is not repeated if one of its writes may have committed.
 func Retry(ctx context.Context, work func(context.Context) error) error {
 	s, end := scope.From(ctx), time.Now().Add(defaultRetryTime)
@@ -58,16 +54,12 @@ func Retry(ctx context.Context, work func(context.Context) error) error {
 		case attempt.IsPartial.Load():
 			return fmt.Errorf("%w (not repeated, because the text's earlier statements may have committed; "+
 				"put it in a local transaction)", err)
-		case attempt.HasActed.Load():
+		case attempt.HasActed.Load() || attempt.HasCalledLeniently.Load():
 			return abandonRetry(s, fmt.Errorf("%w (not repeated, because its action or its call to another service would "+
 				"take effect twice; call that outside Retry)", err))
-		case attempt.HasCommitted.Load() && checks.HasLevel():
+		case attempt.HasCommitted.Load():
 			return abandonRetry(s, fmt.Errorf("%w (not repeated, because a write that it has committed would take effect "+
 				"twice; give each local transaction a Retry of its own)", err))
-		case attempt.HasCalledLeniently.Load():
-			if refusal := checks.RepeatedCall.Trip(repeatsCall); refusal != nil {
-				return abandonRetry(s, fmt.Errorf("%w; %w", err, refusal))
-			}
 		}
 		pause := rand.N(limit)
 		if time.Until(end) <= pause || (isLive && s.IsRollBackOnly()) || sleep(ctx, pause) != nil {

@@ -6,7 +6,6 @@ import (
 	"net/http"
 	"sync/atomic"
 
-	"accede/internal/checks"
 	"accede/internal/scope"
 )
 
@@ -21,7 +20,7 @@ type strictBody struct {
 func watchBody(s *scope.Scope, call *scope.Call, r *http.Request, response *http.Response) {
 	body := &strictBody{call: call}
 	if !isSafe(methodOf(r)) && isStream(response) {
-		body.stream = s.StartLasting(&checks.UnreadStream, "the streaming response to "+callName(r))
+		body.stream = s.StartLasting("the streaming response to " + callName(r))
 	}
 	body.ReadCloser, response.Body = response.Body, body
 }
@@ -31,8 +30,8 @@ func isStream(response *http.Response) bool {
 	if isEventStream(response.Header) || response.ContentLength > maxHeldBytes {
 		return true
 	}
-	// Only reading tells the length. That could block on a service without the middleware, which the checks refuse.
-	if response.ContentLength >= 0 || !checks.AreOn() {
+	// Only reading tells the length. That could block on a service without the middleware, but its success is refused before this.
+	if response.ContentLength >= 0 {
 		return false
 	}
 	start, err := io.ReadAll(io.LimitReader(response.Body, maxHeldBytes+1))

@@ -187,9 +187,9 @@ func (c *Client) run(ctx context.Context, name string, work func(context.Context
 }
 
 func runIn(ctx context.Context, s *scope.Scope, work func(context.Context) error) error {
-	if request := scope.From(ctx); request.Is(scope.LocalByDefault) {
-		request.Shadows.Add(1)
-		defer request.Shadows.Add(-1)
+	if outer := scope.From(ctx); outer.Is(scope.LocalByDefault) || outer.Is(scope.Job) {
+		outer.Shadows.Add(1)
+		defer outer.Shadows.Add(-1)
 	}
 	return work(scope.With(ctx, s))
 }

@@ -7,44 +7,35 @@ import (
 	"net/url"
 	"slices"
 
-	"accede/internal/checks"
+	"accede/internal/process"
 	"accede/internal/scope"
 )
 
 // Transport returns a RoundTripper that sends the XID and deadline of each request's context. If base
-// is nil, it uses [http.DefaultTransport]. With ACCEDE_SAFETY=1 it works as [StrictTransport] does, and
-// otherwise as [LenientTransport].
-func Transport(base http.RoundTripper) http.RoundTripper {
-	return defaultTransport{newTransport(base)}
-}
-
-// LenientTransport is like [Transport], but at any level only a response with the [RollBackOnlyHeader]
-// makes the transaction roll back.
-func LenientTransport(base http.RoundTripper) http.RoundTripper { return newTransport(base) }
-
-// StrictTransport is like [Transport], but a failed call makes the transaction roll back, even if the
-// application ignores it. A call has failed if its status is 400 or more and not among the allowed
-// ones, if its response has the [RollBackOnlyHeader], if there is no response, or if the body breaks off.
-// Responses and errors are not changed, except that with ACCEDE_SAFETY=1, a call that may write returns
+// is nil, it uses [http.DefaultTransport].
+//
+// It is strict: a failed call makes the transaction roll back, even if the application ignores it. A call has failed
+// if its status is 400 or more, if its response has the [RollBackOnlyHeader], if there is no response, or if the body
+// breaks off. Responses and errors are not changed, except that a call that may write returns
 // an error if its success lacks the [JoinedHeader] or the [CallHeader].
 //
 // Once the function has returned or the request has been answered, it refuses every method except GET,
 // HEAD, OPTIONS and TRACE, unless the call has waited for a commit; see [Client.Transaction].
 //
 // base may retry after a 5xx, 408 or 429, because a service that sends one after a write rolls the transaction
-// back itself. Without ACCEDE_SAFETY=1, it must not repeat a request that may write and got no response.
+// back itself.
+func Transport(base http.RoundTripper) http.RoundTripper { return StrictTransport(base) }
+
+// StrictTransport is [Transport] with error statuses that are no failure, unless the service has written.
 func StrictTransport(base http.RoundTripper, allow ...int) http.RoundTripper {
 	return strictTransport{newTransport(base), slices.Clone(allow)}
 }
 
-// defaultTransport chooses for each request, because a global client is made before main can set the level.
-type defaultTransport struct{ transport }
-
-func (t defaultTransport) RoundTrip(r *http.Request) (*http.Response, error) {
-	if checks.HasLevel() {
-		return strictTransport{transport: t.transport}.RoundTrip(r)
-	}
-	return t.transport.RoundTrip(r)
+// LenientTransport is like [Transport], but only a response with the [RollBackOnlyHeader] makes the transaction
+// roll back. `accede status --safety` lists a process that uses it.
+func LenientTransport(base http.RoundTripper) http.RoundTripper {
+	process.OptOut("LenientTransport")
+	return newTransport(base)
 }
 
 type transport struct{ base http.RoundTripper }
@@ -143,7 +134,7 @@ func (t strictTransport) RoundTrip(r *http.Request) (*http.Response, error) {
 		return notSent(r, err)
 	}
 	s := scope.From(r.Context())
-	if s.UnlessLost() == nil {
+	if s.MayHaveLostXID() {
 		r = clone(r)
 		r.Header.Set(scope.LostHeader, scope.LostValue)
 	}

@@ -8,7 +8,6 @@ import (
 	"log/slog"
 	"time"
 
-	"accede/internal/checks"
 	"accede/internal/scope"
 )
 
@@ -40,11 +39,7 @@ func concludeFailure(s *scope.Scope, failure scope.Failure, streaming bool) (mus
 	case failure.IsFault:
 		reason += "; call SafeToRepeat if its writes are idempotent"
 	default:
-		reason = checks.ErrorAfterWrite.Objection(reason + "; check before you write, roll the local transaction back, " +
-			"or call SafeToRepeat if its writes are idempotent")
-		if reason == "" {
-			return false, nil
-		}
+		reason += "; check before you write, or call SafeToRepeat if its writes are idempotent"
 	}
 	if err := clientOf(s).rollBackAtOnce(XID(s.XID), reason); err != nil {
 		slog.Error("accede: cannot confirm the rollback of a failed request; check ACCEDE_COORDINATOR",

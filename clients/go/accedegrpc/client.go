@@ -10,6 +10,7 @@ import (
 	"sync"
 
 	"accede"
+	"accede/internal/process"
 	"accede/internal/scope"
 
 	"google.golang.org/grpc"
@@ -23,16 +24,16 @@ import (
 // its error. So does a stream that has not been read to its end. Once the function has returned or the
 // request has been answered, they refuse every call with FAILED_PRECONDITION, unless it has waited for a commit.
 //
-// With ACCEDE_SAFETY=1, a success without the [accede.JoinedHeader] or the [accede.CallHeader] becomes FAILED_PRECONDITION too.
+// A success without the [accede.JoinedHeader] or the [accede.CallHeader] becomes FAILED_PRECONDITION too.
 //
 // A later interceptor may retry after a code that counts as a 5xx, such as UNAVAILABLE or RESOURCE_EXHAUSTED but
 // not ABORTED, because a server that sends one after a write rolls the transaction back itself.
-// Without ACCEDE_SAFETY=1, it must not repeat a call that got no answer.
 type Client struct {
 	// Allow lists the codes that do not make the transaction roll back, unless the server requests that.
 	// It has no effect on CANCELED, DEADLINE_EXCEEDED and UNAVAILABLE.
 	Allow []codes.Code
 	// Lenient leaves failures to the application, unless the server requests a rollback.
+	// `accede status --safety` lists a process that uses it.
 	Lenient bool
 }
 
@@ -79,6 +80,9 @@ type ender func(err error, header, trailer metadata.MD) error
 
 // start returns the context with which to send the call.
 func (c Client) start(ctx context.Context, method string) (context.Context, ender, error) {
+	if c.Lenient {
+		process.OptOut("Lenient:true")
+	}
 	if err := scope.Await(ctx); err != nil {
 		return nil, nil, status.FromContextError(err).Err()
 	}
@@ -132,7 +136,7 @@ func (c Client) withMetadata(ctx context.Context) context.Context {
 		outgoing = metadata.MD{}
 	}
 	accede.SetHeaders(ctx, http.Header(outgoing))
-	if !c.Lenient && scope.From(ctx).UnlessLost() == nil {
+	if !c.Lenient && scope.From(ctx).MayHaveLostXID() {
 		outgoing.Set(scope.LostHeader, scope.LostValue)
 	}
 	lowercase := make(metadata.MD, len(outgoing))

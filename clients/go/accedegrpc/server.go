@@ -27,9 +27,9 @@ import (
 type Server struct {
 	// Strict refuses a call without an XID, except for gRPC's health checks and reflection.
 	Strict bool
-	// LocalByDefault runs a call without an XID under [accede.Local]. ACCEDE_SAFETY=1 implies it.
+	// LocalByDefault restores the default inside an interceptor that has NoLocalByDefault.
 	LocalByDefault bool
-	// NoLocalByDefault turns LocalByDefault off, even with ACCEDE_SAFETY=1.
+	// NoLocalByDefault leaves a call without an XID unmarked, so that only its writes under [accede.Local] pass.
 	NoLocalByDefault bool
 	// Client starts calls, rolls back after a failure, and asks for the outcomes that hooks wait for.
 	// If it is nil, the default client does.

@@ -3,7 +3,6 @@ package accedepgx
 import (
 	"context"
 
-	"accede/internal/database"
 	"accede/internal/session"
 
 	"github.com/jackc/pgx/v5"
@@ -17,7 +16,6 @@ const sessionKey = "accede.session"
 // ConfigureConn makes each statement join the transaction of its context, on a connection that is
 // not from a pool. Call it after you have set your own tracer, which it keeps.
 func ConfigureConn(config *pgx.ConnConfig) {
-	database.NoteHook()
 	tracers := []pgx.QueryTracer{tracer{}}
 	if config.Tracer != nil {
 		tracers = append(tracers, config.Tracer)
@@ -37,6 +35,9 @@ func sessionOf(conn *pgx.Conn) *session.Session {
 	found, ok := data[sessionKey].(*session.Session)
 	if !ok {
 		found = session.New(wire{conn.PgConn()})
+		for name, value := range conn.Config().RuntimeParams {
+			found.NoteLogin(name + "=" + value)
+		}
 		data[sessionKey] = found
 	}
 	return found

@@ -12,6 +12,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"os"
 	"strings"
 
 	"accede"
@@ -36,12 +37,13 @@ func Open(driverName, dataSourceName string) (*sql.DB, error) {
 	if err != nil {
 		return nil, err
 	}
-	return OpenDB(inner), nil
+	return openDB(newConnector(inner, dataSourceName)), nil
 }
 
 // OpenDB is like [sql.OpenDB].
-func OpenDB(inner driver.Connector) *sql.DB {
-	hooked := newConnector(inner)
+func OpenDB(inner driver.Connector) *sql.DB { return openDB(newConnector(inner, "")) }
+
+func openDB(hooked connector) *sql.DB {
 	db := sql.OpenDB(hooked)
 	hooked.entry.DB = Database(db)
 	hooked.pool.Slots = sqlconn.NewSlots(db)
@@ -56,23 +58,21 @@ func Database(db *sql.DB) accede.Database { return database.SQL{DB: db} }
 
 // Connector wraps a connector, for [sql.OpenDB]. Prefer [OpenDB]: a connector cannot see the size of its
 // pool, so it has no pool gate, and a goroutine that waits for a decision counts toward SetMaxOpenConns.
-func Connector(inner driver.Connector) driver.Connector {
-	hooked := newConnector(inner)
+func Connector(inner driver.Connector) driver.Connector { return register(newConnector(inner, "")) }
+
+func register(hooked connector) connector {
 	database.Register(hooked.entry)
 	return hooked
 }
 
 // Driver wraps a driver, for [sql.Register]. Use it for a library that takes a driver's name.
 // Like [Connector], it has no pool gate.
-func Driver(inner driver.Driver) driver.Driver {
-	database.NoteHook()
-	return wrappedDriver{inner}
-}
+func Driver(inner driver.Driver) driver.Driver { return wrappedDriver{inner} }
 
 type wrappedDriver struct{ inner driver.Driver }
 
 func (d wrappedDriver) Open(name string) (driver.Conn, error) {
-	return newConnector(named{d.inner, name}).Connect(context.Background())
+	return newConnector(named{d.inner, name}, name).Connect(context.Background())
 }
 
 func (d wrappedDriver) OpenConnector(name string) (driver.Connector, error) {
@@ -80,7 +80,7 @@ func (d wrappedDriver) OpenConnector(name string) (driver.Connector, error) {
 	if err != nil {
 		return nil, err
 	}
-	return Connector(inner), nil
+	return register(newConnector(inner, name)), nil
 }
 
 func (d wrappedDriver) connector(name string) (driver.Connector, error) {
@@ -106,7 +106,8 @@ type connector struct {
 	pool  *sqlconn.Pool
 }
 
-func newConnector(inner driver.Connector) connector {
+// newConnector takes the data source name, if it is known.
+func newConnector(inner driver.Connector, name string) connector {
 	open := func(ctx context.Context) (*sqlconn.Raw, *session.Session, error) {
 		conn, err := inner.Connect(ctx)
 		if err != nil {
@@ -116,6 +117,10 @@ func newConnector(inner driver.Connector) connector {
 		chosen, err := sessionOf(ctx, raw)
 		if err != nil {
 			return nil, nil, errors.Join(err, conn.Close())
+		}
+		chosen.NoteLogin(name)
+		if !chosen.IsMySQL() {
+			chosen.NoteLogin(os.Getenv("PGOPTIONS"))
 		}
 		return raw, chosen, nil
 	}

@@ -21,8 +21,7 @@ import (
 
 // Env is a running `accede dev`. While it runs, the default client and new clients use its coordinator.
 // All [accede.Actions] of the process are served on a port of their own, with its secret instead of theirs.
-// Idempotency keys from before its start do not count. ACCEDE_CHECKS is "all", unless it has a value.
-// `accede dev` gets the process's ACCEDE_SAFETY.
+// Idempotency keys from before its start do not count.
 type Env struct {
 	DatabaseURL string // the database, through the proxy
 	Coordinator string
@@ -103,10 +102,8 @@ func (e *Env) Close() error {
 
 func (e *Env) isClosed() bool { return e.restore == nil }
 
-func checksSetting() string { return cmp.Or(os.Getenv("ACCEDE_CHECKS"), "all") }
-
 func (e *Env) redirectClients() {
-	settings := map[string]string{"ACCEDE_COORDINATOR": e.Coordinator, "ACCEDE_CHECKS": checksSetting()}
+	settings := map[string]string{"ACCEDE_COORDINATOR": e.Coordinator}
 	for _, variable := range os.Environ() {
 		// A developer's own credentials are for another coordinator.
 		if name, _, _ := strings.Cut(variable, "="); strings.HasPrefix(name, "ACCEDE_CLIENT_") {

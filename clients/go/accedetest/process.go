@@ -39,10 +39,6 @@ func startProcess(url, mode string) (stop func() error, ready addresses, err err
 		command.Args = append(command.Args, "--mode", mode)
 	}
 	command.Env = slices.DeleteFunc(os.Environ(), func(variable string) bool { return strings.HasPrefix(variable, "ACCEDE_") })
-	command.Env = append(command.Env, "ACCEDE_CHECKS="+checksSetting())
-	if level, isSet := os.LookupEnv("ACCEDE_SAFETY"); isSet {
-		command.Env = append(command.Env, "ACCEDE_SAFETY="+level)
-	}
 	var stderr bytes.Buffer
 	command.Stderr = &stderr
 	stdin, inErr := command.StdinPipe()

@@ -73,7 +73,7 @@ func TestEnvironmentRunsAWholeOrder(t *testing.T) {
 func orderIn(t *testing.T, env *accedetest.Env, card *card) {
 	pool := must(accedepgx.NewPool(t.Context(), env.DatabaseURL))
 	defer pool.Close()
-	must(pool.Exec(t.Context(), "CREATE TABLE IF NOT EXISTS sale (id text PRIMARY KEY)"))
+	must(pool.Exec(accede.Job(t.Context()), "CREATE TABLE IF NOT EXISTS sale (id text PRIMARY KEY)"))
 	verifier, mails := must(accede.NewVerifier(env.Secret)), make(journal, 9)
 	env.Subscribe(t, "sold", startServer(t, http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
 		mails <- string(must(verifier.Message(r.Header, must(io.ReadAll(r.Body)))).Body)
@@ -95,7 +95,7 @@ func orderIn(t *testing.T, env *accedetest.Env, card *card) {
 	env.RolledBack(t, order)
 	equal(t, fmt.Sprint(card.read()[2:], mails.read()), "[run 7 cancel 7]")
 	contains(t, failureOf(t, func(failing testing.TB) {
-		env.RolledBack(failing, func(context.Context) error { return sell(t.Context()) })
+		env.RolledBack(failing, func(context.Context) error { return sell(accede.Job(t.Context())) })
 	}), "public.sale")
 	equal(t, failureOf(t, func(failing testing.TB) {
 		env.RolledBack(failing, func(context.Context) error { return errSoldOut })
@@ -113,7 +113,7 @@ func TestSettleWaitsForHooksIgnoresEndedSubscriptionsAndNamesWhatIsStuck(t *test
 	for _, suffix := range []string{"", "/events?token=1"} {
 		t.Run("subscribes", func(t *testing.T) { env.Subscribe(t, "sold", startServer(t, http.NotFoundHandler())+suffix) })
 	}
-	tx := must(openSQL(t, "pgx", env.DatabaseURL).Begin())
+	tx := must(openWith(t, "pgx", env.DatabaseURL).BeginTx(accede.Job(t.Context()), nil))
 	check(t, cmp.Or(errorOf(accede.Publish(t.Context(), tx, accede.PostgreSQL, accede.Message{Topic: "sold"})), tx.Commit()))
 	env.Settle(t)
 
@@ -125,14 +125,12 @@ func TestSettleWaitsForHooksIgnoresEndedSubscriptionsAndNamesWhatIsStuck(t *test
 	contains(t, failureOf(t, env.Settle), "out of order")
 }
 
-func TestParallelTestsTakeTurnsWithAllChecks(t *testing.T) {
+func TestParallelTestsTakeTurns(t *testing.T) {
 	url := newDatabaseURL()
-	t.Cleanup(func() { equal(t, os.Getenv("ACCEDE_CHECKS"), "") })
 	for range 2 {
 		t.Run("", func(t *testing.T) {
 			t.Parallel()
 			env := accedetest.Start(t, url)
-			contains(t, fmt.Sprint(accede.Transaction(t.Context(), "order", nothing, accede.WithKey("1"))), "pass WithRequest")
 			env.RolledBack(t, nothing)
 			equal(t, os.Getenv("ACCEDE_COORDINATOR"), env.Coordinator)
 		})

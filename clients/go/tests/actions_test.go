@@ -25,7 +25,7 @@ import (
 func newActions(t *testing.T) (*accede.Actions, string) {
 	url := newReceiverURL()
 	actions := must(accede.NewActions(url+"/", otherSecret, secrets[1]))
-	receive(t, url, accede.Middleware{Strict: true, LocalByDefault: true}.Handler(actions))
+	receive(t, url, accede.Middleware{Strict: true}.Handler(actions))
 	return actions, url
 }
 
@@ -244,7 +244,7 @@ func TestActionLeftOverFromARepeatedAttemptRollsBack(t *testing.T) {
 }
 
 func TestRetryDoesNotRepeatACallThatMayHaveWritten(t *testing.T) {
-	url := startServer(t, http.HandlerFunc(func(http.ResponseWriter, *http.Request) {}))
+	url := startServer(t, accede.Handler(echoXID))
 	stub := pb.NewTestServiceClient(dial(t, accedegrpc.Server{}, accedegrpc.Client{}, func(context.Context, func()) error { return nil }))
 	for method, want := range map[string]int{"GET": 2, "HEAD": 2, "OPTIONS": 2, "POST": 1, "PUT": 1, "unary": 1, "both streams": 1} {
 		attempts := 0

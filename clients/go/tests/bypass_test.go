@@ -24,8 +24,9 @@ type sender func(ctx context.Context, text string) error
 
 // spellings use the table item, and the function item_add and the view item_view, which both write to it.
 type spellings struct {
-	function, prepare string
-	reads, writes     []string
+	function, prepare   string
+	readOnly, readWrite string // set the session's default
+	reads, writes       []string
 }
 
 var (
@@ -36,18 +37,22 @@ var (
 		"WITH c AS (SELECT 1) UPDATE item SET n = 1",
 	}
 	postgreSQLSpellings = spellings{
-		function: "LANGUAGE sql AS 'INSERT INTO item VALUES (1) RETURNING n'",
-		prepare:  "AS INSERT INTO item VALUES (1)",
-		reads:    []string{`SELECT $a$; commit$a$, E'\'; end' AS "; begin" /* /* */ ; commit */`, "SELECT FROM item WHERE n = (1) FOR SHARE"},
+		function:  "LANGUAGE sql AS 'INSERT INTO item VALUES (1) RETURNING n'",
+		prepare:   "AS INSERT INTO item VALUES (1)",
+		readOnly:  "SET default_transaction_read_only = on",
+		readWrite: "SET default_transaction_read_only = off",
+		reads:     []string{`SELECT $a$; commit$a$, E'\'; end' AS "; begin" /* /* */ ; commit */`},
 		writes: []string{
 			"EXPLAIN ANALYZE SELECT item_add()", "EXPLAIN ANALYZE SELECT 1 INTO item_new", "SELECT 1 INTO item_new",
 			"COPY item FROM STDIN", "/* /* */ SHOW */ SELECT item_add()",
-			"DECLARE c CURSOR WITH HOLD FOR SELECT item_add()", "SELECT public.item_add\n() FROM item FOR SHARE",
+			"DECLARE c CURSOR WITH HOLD FOR SELECT item_add()",
 		},
 	}
 	mySQLSpellings = spellings{
-		function: "DETERMINISTIC READS SQL DATA BEGIN INSERT INTO item VALUES (1); RETURN 1; END",
-		prepare:  "FROM 'INSERT INTO item VALUES (1)'",
+		function:  "DETERMINISTIC READS SQL DATA BEGIN INSERT INTO item VALUES (1); RETURN 1; END",
+		prepare:   "FROM 'INSERT INTO item VALUES (1)'",
+		readOnly:  "SET SESSION TRANSACTION READ ONLY",
+		readWrite: "SET SESSION TRANSACTION READ WRITE",
 		reads: []string{
 			"/* update */ (SELECT count(*), replace('; delete', 'a', 'b') AS `insert` FROM item) -- ; drop",
 			"WITH c AS (SELECT 1) SELECT * FROM c, item FOR UPDATE; SHOW TABLES;",
@@ -60,6 +65,8 @@ var (
 )
 
 func directURL() string { return os.Getenv("ACCEDE_TEST_DIRECT_URL") + "?sslmode=disable" }
+
+func readOnlyURL() string { return directURL() + "&default_transaction_read_only=on" }
 
 func openConn(t *testing.T, ctx context.Context, driver, source string) *sql.Conn {
 	db := must(accedesql.Open(driver, source))
@@ -113,8 +120,10 @@ func (s spellings) try(t *testing.T, send sender, observer *sql.DB) {
 		}
 	}
 	run(local, "CREATE TABLE item (n int PRIMARY KEY)", "CREATE FUNCTION item_add() RETURNS int "+s.function,
-		"CREATE VIEW item_view AS SELECT item_add()", "PREPARE item_insert "+s.prepare)
+		"CREATE VIEW item_view AS SELECT item_add()", "PREPARE item_insert "+s.prepare, s.readOnly)
 	check(t, inTransaction(t, func(ctx context.Context) error { run(ctx, s.reads...); return nil })())
+	// The session has been judged, so only the guard can stop a write now.
+	run(local, s.readWrite)
 	writes := append(s.writes, commonWrites...)
 	rollBack(t, func(ctx context.Context) error {
 		run(local, "START TRANSACTION READ WRITE", "INSERT INTO item VALUES (10)")
@@ -135,17 +144,24 @@ func (s spellings) try(t *testing.T, send sender, observer *sql.DB) {
 		return nil
 	})
 	bypasses(t, "closed", send(finished(t), rows.sql("SELECT item_add()")))
-	t.Setenv("ACCEDE_CHECKS", "all")
-	bypasses(t, "checked", inTransaction(t, func(ctx context.Context) error { return send(ctx, "SELECT 1") })())
 	run(t.Context(), "INSERT INTO item VALUES (40)")
 	equal(t, rows.value("SELECT sum(n) FROM item"), "70")
 }
 
-func TestReadOnlyConnectionMayBypassTheProxyWithChecks(t *testing.T) {
-	t.Setenv("ACCEDE_CHECKS", "all")
+func TestWritableConnectionThatBypassesTheProxyCannotEvenRead(t *testing.T) {
+	for driver, source := range map[string]string{
+		"pgx": directURL(), "postgres": os.Getenv("ACCEDE_TEST_HELD_DIRECT_URL") + "?sslmode=disable",
+		"mysql": mySQLDSN("ACCEDE_TEST_MARIADB_URL", ""),
+	} {
+		send := sqlSender(t, driver, source)
+		bypasses(t, driver, inTransaction(t, func(ctx context.Context) error { return send(ctx, "SELECT 1") })())
+	}
+}
+
+func TestReadOnlyConnectionMayBypassTheProxy(t *testing.T) {
 	mySQL := sqlSender(t, "mysql", mySQLDSN("ACCEDE_TEST_MARIADB_URL", ""))
 	check(t, mySQL(t.Context(), "SET SESSION TRANSACTION READ ONLY"))
-	postgreSQL := sqlSender(t, "old", directURL()+"&default_transaction_read_only=on")
+	postgreSQL := sqlSender(t, "old", readOnlyURL())
 	rollBack(t, func(ctx context.Context) error {
 		check(t, cmp.Or(mySQL(ctx, "SELECT 1"), postgreSQL(ctx, "SELECT 1"), postgreSQL(ctx, "BEGIN READ WRITE")))
 		bypasses(t, "read write", postgreSQL(ctx, "SELECT nextval('note_id_seq')"))
@@ -155,7 +171,7 @@ func TestReadOnlyConnectionMayBypassTheProxyWithChecks(t *testing.T) {
 
 func TestOtherPathsOfADriverCannotBypassTheProxy(t *testing.T) {
 	const write = "SELECT nextval('note_id_seq')"
-	conn := acquire(t, directURL())
+	conn := acquire(t, readOnlyURL())
 	must(conn.Conn().Prepare(t.Context(), "set price", write))
 	rollBack(t, func(ctx context.Context) error {
 		var batch pgx.Batch
@@ -163,18 +179,17 @@ func TestOtherPathsOfADriverCannotBypassTheProxy(t *testing.T) {
 		bypasses(t, "batch", conn.SendBatch(ctx, &batch).Close())
 		bypasses(t, "by name", conn.QueryRow(ctx, "set price").Scan(new(int)))
 		bypasses(t, "copy", errorOf(conn.CopyFrom(ctx, pgx.Identifier{"note"}, []string{"id"}, pgx.CopyFromRows(nil))))
-		bypasses(t, "join", accedepgx.Join(ctx, conn.Conn()))
-		must(conn.Exec(accede.Local(ctx), write))
-		bypasses(t, "no capture", sqlSender(t, "pgx", os.Getenv("ACCEDE_TEST_HELD_DIRECT_URL"))(ctx, write))
+		bypasses(t, "join", accedepgx.Join(ctx, acquire(t, directURL()).Conn()))
 
-		tx := must(openConn(t, ctx, "postgres", directURL()).BeginTx(ctx, nil))
+		tx := must(openConn(t, ctx, "postgres", readOnlyURL()).BeginTx(ctx, nil))
 		defer tx.Rollback()
 		must(tx.Exec("SELECT 1"))
 		bypasses(t, "copy of pq", errorOf(tx.Prepare("COPY note FROM STDIN")))
 
 		for name, source := range map[string]string{"pgx": directURL(), "mysql": mySQLDSN("ACCEDE_TEST_MARIADB_URL", "")} {
 			conn := openConn(t, ctx, name, source)
-			bypasses(t, "prepared", errorOf(must(conn.PrepareContext(ctx, "DELETE FROM accede_answer WHERE false")).ExecContext(ctx)))
+			prepared := must(conn.PrepareContext(t.Context(), "DELETE FROM accede_answer WHERE false"))
+			bypasses(t, "prepared", errorOf(prepared.ExecContext(ctx)))
 			as[error](t, conn.Raw(func(wrapped any) error {
 				return wrapped.(interface{ Unwrap() driver.Conn }).Unwrap().(driver.Pinger).Ping(ctx)
 			}))
@@ -184,7 +199,7 @@ func TestOtherPathsOfADriverCannotBypassTheProxy(t *testing.T) {
 }
 
 func TestCaptureRefusesBareAndLocalWritesThatBypassTheProxy(t *testing.T) {
-	rows, config := newCustomers(t), must(pgxpool.ParseConfig(directURL()))
+	rows, config := newCustomers(t), must(pgxpool.ParseConfig(readOnlyURL()))
 	config.MaxConns = 1
 	pool := openPool(t, config)
 	write := func(conn *pgxpool.Conn) error {
@@ -193,6 +208,7 @@ func TestCaptureRefusesBareAndLocalWritesThatBypassTheProxy(t *testing.T) {
 	}
 	rollBack(t, func(ctx context.Context) error {
 		return pool.AcquireFunc(ctx, func(conn *pgxpool.Conn) error {
+			check(t, conn.Conn().PgConn().Exec(ctx, postgreSQLSpellings.readWrite).Close())
 			refused(t, write(conn))
 			// Each rollback brings the XID back.
 			must(conn.Exec(ctx, "BEGIN; SAVEPOINT a"))
@@ -206,12 +222,14 @@ func TestCaptureRefusesBareAndLocalWritesThatBypassTheProxy(t *testing.T) {
 		})
 	})
 	check(t, pool.AcquireFunc(t.Context(), write))
-	rows.expect("bare")
+	must(pool.Exec(accede.Job(t.Context()), insert, rows.email("job")))
+	rows.expect("bare", "job")
 }
 
 func TestGuardDoesNotFalsifyFoundRows(t *testing.T) {
 	rollBack(t, func(ctx context.Context) error {
 		conn := openConn(t, ctx, "mysql", mySQLDSN("ACCEDE_TEST_MARIADB_URL", ""))
+		must(conn.ExecContext(t.Context(), mySQLSpellings.readOnly))
 		must(conn.ExecContext(ctx, "BEGIN"))
 		must(conn.ExecContext(ctx, "SELECT SQL_CALC_FOUND_ROWS (1)"))
 		refused(t, errorOf(conn.ExecContext(ctx, "SELECT FOUND_ROWS()")))

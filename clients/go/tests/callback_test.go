@@ -78,7 +78,7 @@ func TestStrictMiddlewareExpectsNoCallbackInAProcessWithoutActions(t *testing.T)
 func TestStrictMiddlewareDoesNotMakeAnUnverifiedCallbackLocal(t *testing.T) {
 	newActions(t)
 	pool, rows := openPool(t, poolConfig(1)), newCustomers(t)
-	serve(accede.Middleware{Strict: true, LocalByDefault: true}.Handler(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
+	serve(accede.Middleware{Strict: true}.Handler(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
 		refused(t, errorOf(pool.Exec(r.Context(), insert, rows.email("smuggled"))))
 	})), "POST", "webhook-id", someXID+"-3-run")
 	rows.expect()

@@ -33,7 +33,7 @@ var callID = regexp.MustCompile("^[0-9a-f]{16}$")
 
 func leaveHook(ctx context.Context) error { return accede.AfterCommit(ctx, nothing) }
 
-func TestEachCallThatMayWriteGetsANewIDOnlyAtTheLevel(t *testing.T) {
+func TestEachCallThatMayWriteGetsANewID(t *testing.T) {
 	address := startServer(t, accede.Handler(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		io.WriteString(w, strings.Join(r.Header.Values(accede.CallHeader), ","))
 	})))
@@ -50,9 +50,6 @@ func TestEachCallThatMayWriteGetsANewIDOnlyAtTheLevel(t *testing.T) {
 			return string(must(io.ReadAll(response.Body)))
 		}
 		check(t, inTransaction(t, func(ctx context.Context) error {
-			t.Setenv("ACCEDE_SAFETY", "0")
-			equal(t, send(ctx, "POST"), "")
-			useLevel(t)
 			first, second := send(ctx, "POST"), send(ctx, "POST")
 			equal(t, callID.MatchString(first) && callID.MatchString(second) && first != second, true)
 			equal(t, send(accede.Local(ctx), "POST"), "")
@@ -64,7 +61,6 @@ func TestEachCallThatMayWriteGetsANewIDOnlyAtTheLevel(t *testing.T) {
 
 // net/http repeats a request with an Idempotency-Key if a connection that it has reused breaks.
 func TestHiddenRetryOfNetHTTPPassesOnlyIfNothingWasWritten(t *testing.T) {
-	useLevel(t)
 	run := func(work func(context.Context) error) (int32, error) {
 		var arrivals, runs atomic.Int32
 		handler := accede.Handler(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
@@ -99,7 +95,6 @@ func TestHiddenRetryOfNetHTTPPassesOnlyIfNothingWasWritten(t *testing.T) {
 }
 
 func TestRepeatedGRPCCallPassesOnlyIfNothingWasWritten(t *testing.T) {
-	useLevel(t)
 	twice := grpc.WithChainUnaryInterceptor(func(
 		ctx context.Context, method string, in, out any, conn *grpc.ClientConn, invoke grpc.UnaryInvoker, opts ...grpc.CallOption,
 	) error {
@@ -123,7 +118,6 @@ func TestRepeatedGRPCCallPassesOnlyIfNothingWasWritten(t *testing.T) {
 }
 
 func TestEachGRPCCallGetsANewID(t *testing.T) {
-	useLevel(t)
 	ids := make(chan string, 1)
 	client := pb.NewTestServiceClient(dial(t, accedegrpc.Server{}, accedegrpc.Client{}, func(ctx context.Context, respond func()) error {
 		ids <- strings.Join(metadata.ValueFromIncomingContext(ctx, accede.CallHeader), ",")
@@ -143,7 +137,6 @@ func TestEachGRPCCallGetsANewID(t *testing.T) {
 }
 
 func TestFrameworksConfirmACallAndRefuseItAfterTheDecision(t *testing.T) {
-	useLevel(t)
 	decided := accede.CurrentXID(finished(t)).String()
 	var runs atomic.Int32
 	for _, handler := range frameworks(func(ctx context.Context) { runs.Add(1); leaveHook(ctx) }) {
@@ -158,7 +151,6 @@ func TestFrameworksConfirmACallAndRefuseItAfterTheDecision(t *testing.T) {
 }
 
 func TestCallSurvivesRedirectsAndForwarding(t *testing.T) {
-	useLevel(t)
 	routes := http.NewServeMux()
 	routes.Handle("POST /{$}", http.RedirectHandler("/order", http.StatusTemporaryRedirect))
 	routes.HandleFunc("POST /order", func(w http.ResponseWriter, r *http.Request) {
@@ -237,27 +229,35 @@ func TestAttemptThatIsInDoubtIsNotReleased(t *testing.T) {
 }
 
 func TestCoordinatorLearnsWhichProcessCalls(t *testing.T) {
+	if ranAlone(t) {
+		return
+	}
 	described := make(chan string, 2)
 	client := newClient(t, accede.Config{Coordinator: relay(t, func(_ http.ResponseWriter, r *http.Request, _ http.Handler) bool {
 		described <- r.Header.Get("accede-process")
 		return false
 	})})
-	expect := func(level, name string) {
+	expect := func(name string, optOuts ...string) {
 		check(t, client.Transaction(t.Context(), "described", nothing))
 		for range 2 {
 			got := must(url.ParseQuery(<-described))
 			want := url.Values{
-				"library": {"go"}, "version": {accede.Version}, "safety": {level}, "name": {name},
+				"library": {"go"}, "version": {accede.Version}, "safety": {"1"}, "name": {name},
 				"host": {must(os.Hostname())}, "pid": {fmt.Sprint(os.Getpid())}, "uptime_ms": {cmp.Or(got.Get("uptime_ms"), "missing")},
+			}
+			if len(optOuts) > 0 {
+				want["safety"], want["opted_out"] = []string{"0"}, optOuts
 			}
 			equal(t, got.Encode(), want.Encode())
 		}
 	}
 	t.Setenv("OTEL_SERVICE_NAME", "")
-	expect("0", "tests/tests.test")
-	useLevel(t)
+	expect("tests/tests.test")
+	conn := dial(t, accedegrpc.Server{}, accedegrpc.Client{Lenient: true}, func(context.Context, func()) error { return nil })
+	check(t, grpcCalls["unary"](t.Context(), pb.NewTestServiceClient(conn)))
+	accede.LenientTransport(nil)
 	t.Setenv("OTEL_SERVICE_NAME", strings.Repeat("é&", 51))
-	expect("1", strings.Repeat("é&", 50))
+	expect(strings.Repeat("é&", 50), "Lenient:true,LenientTransport")
 }
 
 func TestRequestThatIsPassedOnRunsOnceInEachService(t *testing.T) {
@@ -284,7 +284,6 @@ func TestRequestThatIsPassedOnRunsOnceInEachService(t *testing.T) {
 }
 
 func TestGRPCCallThatIsPassedOnRunsInEachService(t *testing.T) {
-	useLevel(t)
 	last := dial(t, accedegrpc.Server{}, accedegrpc.Client{}, func(ctx context.Context, _ func()) error { return leaveHook(ctx) })
 	unhooked := must(grpc.NewClient(last.Target(), grpc.WithTransportCredentials(insecure.NewCredentials())))
 	defer unhooked.Close()

@@ -20,15 +20,9 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// refusedOnlyWithChecks runs a mistake without the switch and with it, and leaves the switch on.
-func refusedOnlyWithChecks(t *testing.T, reason string, mistake func() error) {
+func isRefusedFor(t *testing.T, reason string, mistake func() error) {
 	t.Helper()
-	t.Setenv("ACCEDE_CHECKS", "")
-	check(t, mistake())
-	t.Setenv("ACCEDE_CHECKS", "all")
-	message := fmt.Sprint(mistake())
-	contains(t, message, reason)
-	contains(t, message, "(ACCEDE_CHECKS=warn allows this)")
+	contains(t, fmt.Sprint(mistake()), reason)
 }
 
 func inTransaction(t *testing.T, work func(context.Context) error, opts ...accede.Option) func() error {
@@ -38,7 +32,7 @@ func inTransaction(t *testing.T, work func(context.Context) error, opts ...acced
 func TestChecksRefuseACallThatDidNotJoin(t *testing.T) {
 	plain, joining := startServer(t, echoXID), startServer(t, accede.Handler(echoXID))
 	var failure error
-	refusedOnlyWithChecks(t, "without confirming the XID", inTransaction(t, func(ctx context.Context) error {
+	isRefusedFor(t, "without confirming the XID", inTransaction(t, func(ctx context.Context) error {
 		_, failure = post(ctx, strictClient, plain)
 		return nil
 	}))
@@ -50,9 +44,9 @@ func TestChecksRefuseACallThatDidNotJoin(t *testing.T) {
 }
 
 func TestChecksFindTheXIDInAFoldedHeader(t *testing.T) {
-	t.Setenv("ACCEDE_CHECKS", "all")
 	gateway := startServer(t, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		w.Header()[accede.JoinedHeader] = []string{"other", "another, " + r.Header.Get(accede.Header)}
+		w.Header().Set(accede.CallHeader, r.Header.Get(accede.CallHeader))
 	}))
 	check(t, inTransaction(t, func(ctx context.Context) error { return errorOf(post(ctx, strictClient, gateway)) })())
 }
@@ -73,7 +67,7 @@ func TestChecksRefuseAGRPCCallThatDidNotJoin(t *testing.T) {
 		})))
 	for _, call := range grpcCalls {
 		var code codes.Code
-		refusedOnlyWithChecks(t, "without confirming the XID", inTransaction(t, func(ctx context.Context) error {
+		isRefusedFor(t, "without confirming the XID", inTransaction(t, func(ctx context.Context) error {
 			code = status.Code(call(ctx, stripped))
 			return nil
 		}))
@@ -104,7 +98,7 @@ func TestChecksRefuseAnActionInsideAnOlderLocalTransaction(t *testing.T) {
 			}
 		}
 		for _, inner := range []work{global(act), global(saga), saga} {
-			refusedOnlyWithChecks(t, "older than the global one", func() error {
+			isRefusedFor(t, "older than the global one", func() error {
 				return accede.Middleware{}.Serve(t.Context(), nil, local(inner))
 			})
 		}
@@ -115,13 +109,13 @@ func TestChecksRefuseAnActionInsideAnOlderLocalTransaction(t *testing.T) {
 }
 
 func TestChecksRefuseAKeyWithoutItsRequest(t *testing.T) {
-	refusedOnlyWithChecks(t, "pass WithRequest", inTransaction(t, nothing, accede.WithKey(rand.Text()), accede.WithoutDatabase()))
+	isRefusedFor(t, "pass WithRequest", inTransaction(t, nothing, accede.WithKey(rand.Text()), accede.WithoutDatabase()))
 	check(t, inTransaction(t, nothing, accede.WithKey(rand.Text()), accede.WithRequest(1), accede.WithoutDatabase())())
 }
 
 func TestChecksRefuseToRepeatALenientCall(t *testing.T) {
-	url, lenient := startServer(t, echoXID), &http.Client{Transport: accede.Transport(nil)}
-	refusedOnlyWithChecks(t, "would take effect twice", inTransaction(t, func(ctx context.Context) error {
+	url, lenient := startServer(t, echoXID), &http.Client{Transport: accede.LenientTransport(nil)}
+	isRefusedFor(t, "would take effect twice", inTransaction(t, func(ctx context.Context) error {
 		var conflict error = &pgconn.PgError{Code: "40001"}
 		return accede.Retry(ctx, func(ctx context.Context) (err error) {
 			must(post(ctx, lenient, url))
@@ -146,7 +140,7 @@ func TestChecksRefuseAnUnreadStream(t *testing.T) {
 		})
 	}
 	long := serving(overTheLimit)
-	refusedOnlyWithChecks(t, "read each stream to its end", ignore(long))
+	isRefusedFor(t, "read each stream to its end", ignore(long))
 	check(t, ignore(serving(overTheLimit[:1<<20]))())
 	check(t, inTransaction(t, func(ctx context.Context) error {
 		got, err := post(ctx, strictClient, long)

@@ -150,7 +150,7 @@ func TestRequestContextCannotWriteWhileItRunsATransaction(t *testing.T) {
 			defer tx.rollBack()
 			return cmp.Or(tx.exec(ctx, insert, rows.email(name)), tx.commit())
 		}
-		check(t, accede.Middleware{LocalByDefault: true}.Serve(t.Context(), nil, func(request context.Context) error {
+		check(t, accede.Middleware{}.Serve(t.Context(), nil, func(request context.Context) error {
 			refused(t, accede.Transaction(request, "mistaken", func(context.Context) error {
 				return cmp.Or(write(accede.Local(request), "deliberate"), write(request, "lost"))
 			}))
@@ -257,7 +257,7 @@ func TestAnotherDatabaseIsRefused(t *testing.T) {
 
 func TestRequestContextCannotWriteInAnEnclosingTransaction(t *testing.T) {
 	eachDriver(t, func(t *testing.T, begin beginner, rows customers) {
-		check(t, accede.Middleware{LocalByDefault: true}.Serve(t.Context(), nil, func(request context.Context) error {
+		check(t, accede.Middleware{}.Serve(t.Context(), nil, func(request context.Context) error {
 			enclose := func(before, query string, args ...any) error {
 				tx := begin(request)
 				defer tx.rollBack()
@@ -297,7 +297,7 @@ func TestTransactionThatHasWrittenBeforeKeepsItsSavepoints(t *testing.T) {
 func TestLocalByDefaultOutlivesItsRequest(t *testing.T) {
 	pool, rows := openPool(t, poolConfig(1)), newCustomers(t)
 	var leaked []context.Context
-	service := accede.Middleware{LocalByDefault: true}
+	service := accede.Middleware{}
 	check(t, service.Serve(t.Context(), nil, func(ctx context.Context) error {
 		leaked = append(leaked, ctx)
 		return nil

@@ -73,15 +73,17 @@ func TestFailureAfterAWriteRollsBackBeneathARetryingTransport(t *testing.T) {
 				})
 				return retried(t, recovering(routes))
 			}
+			contains(t, why(as[*accede.RolledBackError](t, run(nil, write)).XID), "POST /take wrote, and then "+how)
+			// A stream that has broken off cannot be repeated.
+			if how == "aborted" {
+				return
+			}
 			check(t, run(nil, nothing))
-			rolledBack(t, run(nil, write), "POST /take wrote, and then "+how)
 			check(t, run(nil, func(ctx context.Context) error {
 				accede.SafeToRepeat(ctx)
 				return errorOf(pool.Exec(ctx, "INSERT INTO note DEFAULT VALUES"))
 			}))
-			if how != "aborted" {
-				rolledBack(t, run(refusing(t, "RollBack", http.StatusBadGateway), write), "responded with 424")
-			}
+			rolledBack(t, run(refusing(t, "RollBack", http.StatusBadGateway), write), "responded with 424")
 		})
 	}
 	rows.expect()
@@ -105,11 +107,16 @@ func TestResponseSaysWhetherItsRequestHasWritten(t *testing.T) {
 			"WRITE": "1", "BEGIN|WRITE|COMMIT": "1", "WRITE|BEGIN|WRITE|ROLLBACK": "1",
 			"BEGIN|WRITE|ROLLBACK": "0", "SELECT count(*) FROM item": "0", "DELETE FROM item WHERE id = 0": "0",
 		} {
-			got := succeeds(t, func(w http.ResponseWriter, r *http.Request) {
+			url := startServer(t, accede.Handler(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 				w.Header().Set("x-accede-written", "forwarded")
 				for text := range strings.SplitSeq(c.words.Replace(script), "|") {
 					check(t, send(r.Context(), text))
 				}
+			})))
+			var got answer
+			rollBack(t, func(ctx context.Context) (err error) {
+				got, err = post(ctx, strictClient, url)
+				return err
 			})
 			if written := got.Header.Values("x-accede-written"); fmt.Sprint(written) != "["+want+"]" {
 				t.Errorf("%s, %s: got %v", c.driver, script, written)
@@ -135,19 +142,16 @@ func TestGRPCFailureAfterAWriteRollsBack(t *testing.T) {
 			return result
 		}
 		with := func(code codes.Code) func() error { return func() error { return status.Error(code, "") } }
-		t.Setenv("ACCEDE_CHECKS", "warn")
 		equal(t, run(accedegrpc.Server{}, with(codes.Unavailable)), fmt.Sprint(codes.Unavailable, accede.RolledBack))
 		equal(t, run(accedegrpc.Server{}, with(codes.ResourceExhausted)), fmt.Sprint(codes.ResourceExhausted, accede.RolledBack))
 		equal(t, run(unconfirmed, with(codes.Unavailable)), fmt.Sprint(codes.Aborted, accede.Active))
 		equal(t, run(unconfirmed, func() error { panic(errSoldOut) }), fmt.Sprint(codes.Aborted, accede.Active))
-		equal(t, run(accedegrpc.Server{}, with(codes.NotFound)), fmt.Sprint(codes.NotFound, accede.Active))
-		t.Setenv("ACCEDE_CHECKS", "all")
 		equal(t, run(accedegrpc.Server{}, with(codes.NotFound)), fmt.Sprint(codes.NotFound, accede.RolledBack))
 	}
 	awaitHooks(t)
 }
 
-func TestErrorReturnedToServeCountsAsA4xx(t *testing.T) {
+func TestErrorReturnedToServeAfterAWriteRollsBack(t *testing.T) {
 	run := inTransaction(t, func(ctx context.Context) error {
 		headers := http.Header{accede.Header: {accede.CurrentXID(ctx).String()}}
 		accede.Middleware{}.Serve(t.Context(), headers, func(ctx context.Context) error {
@@ -156,8 +160,6 @@ func TestErrorReturnedToServeCountsAsA4xx(t *testing.T) {
 		})
 		return nil
 	})
-	check(t, run())
-	t.Setenv("ACCEDE_CHECKS", "all")
 	rolledBack(t, run(), "wrote, and then failed")
 	awaitHooks(t)
 }

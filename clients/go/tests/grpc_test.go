@@ -92,7 +92,9 @@ func TestGRPCSuccessMeansThatTheWorkIsInTheTransaction(t *testing.T) {
 				conn := dial(t, accedegrpc.Server{Strict: true}, outbound, func(ctx context.Context, respond func()) error {
 					tx := begin(context.WithoutCancel(ctx))
 					t.Cleanup(func() { tx.rollBack() })
-					tx.exec(ctx, insert, rows.email(row))
+					if row != "" {
+						tx.exec(ctx, insert, rows.email(row))
+					}
 					respond()
 					return end(tx)
 				})
@@ -110,9 +112,9 @@ func TestGRPCSuccessMeansThatTheWorkIsInTheTransaction(t *testing.T) {
 			rolledBack(t, err, "ended with Aborted")
 
 			notFound := func(tx openTx) error { tx.rollBack(); return status.Error(codes.NotFound, "") }
-			rolledBack(t, errorOf(run(accedegrpc.Client{}, "gone", notFound)), "ended with NotFound")
-			check(t, errorOf(run(accedegrpc.Client{Allow: []codes.Code{codes.NotFound}}, "gone", notFound)))
-			check(t, errorOf(run(accedegrpc.Client{Lenient: true}, "gone", notFound)))
+			rolledBack(t, errorOf(run(accedegrpc.Client{}, "", notFound)), "ended with NotFound")
+			check(t, errorOf(run(accedegrpc.Client{Allow: []codes.Code{codes.NotFound}}, "", notFound)))
+			check(t, errorOf(run(accedegrpc.Client{Lenient: true}, "", notFound)))
 			if name != "unary" {
 				rolledBack(t, errorOf(run(accedegrpc.Client{}, "gone", func(tx openTx) error { return tx.rollBack() })), "Aborted")
 			}
@@ -124,7 +126,7 @@ func TestGRPCSuccessMeansThatTheWorkIsInTheTransaction(t *testing.T) {
 func TestGRPCCallWithoutAnXID(t *testing.T) {
 	pool, rows := openPool(t, poolConfig(1)), newCustomers(t)
 	write := func(ctx context.Context, _ func()) error { return errorOf(pool.Exec(ctx, insert, rows.email("local"))) }
-	strict := dial(t, accedegrpc.Server{Strict: true, LocalByDefault: true}, accedegrpc.Client{}, write)
+	strict := dial(t, accedegrpc.Server{Strict: true}, accedegrpc.Client{}, write)
 	for _, call := range grpcCalls {
 		equal(t, status.Code(call(t.Context(), pb.NewTestServiceClient(strict))), codes.InvalidArgument)
 	}
@@ -133,7 +135,7 @@ func TestGRPCCallWithoutAnXID(t *testing.T) {
 	equal(t, status.Code(grpcCalls["unary"](callback, pb.NewTestServiceClient(strict))), codes.InvalidArgument)
 	must(grpc_health_v1.NewHealthClient(strict).Check(t.Context(), &grpc_health_v1.HealthCheckRequest{}))
 
-	ordinary := pb.NewTestServiceClient(dial(t, accedegrpc.Server{LocalByDefault: true}, accedegrpc.Client{}, write))
+	ordinary := pb.NewTestServiceClient(dial(t, accedegrpc.Server{}, accedegrpc.Client{}, write))
 	malformed := metadata.AppendToOutgoingContext(t.Context(), accede.Header, "7")
 	equal(t, status.Code(grpcCalls["unary"](malformed, ordinary)), codes.InvalidArgument)
 	for _, call := range grpcCalls {
@@ -210,37 +212,33 @@ func TestGRPCRetryPolicyRepeatsOnlyACallThatHadNoEffect(t *testing.T) {
 	policy := grpc.WithDefaultServiceConfig(`{"methodConfig": [{"name": [{}], "retryPolicy": {"maxAttempts": 2,
 		"initialBackoff": "0.001s", "maxBackoff": "0.001s", "backoffMultiplier": 1, "retryableStatusCodes": ["UNAVAILABLE"]}}]}`)
 	for name, call := range grpcCalls {
-		for _, level := range []string{"0", "1"} {
-			t.Run(name+" at level "+level, func(t *testing.T) {
-				t.Setenv("ACCEDE_SAFETY", level)
-				run := func(first func(context.Context)) (int32, error) {
-					var attempts atomic.Int32
-					conn := dial(t, accedegrpc.Server{}, accedegrpc.Client{}, func(ctx context.Context, respond func()) error {
-						if attempts.Add(1) == 1 {
-							first(ctx)
-							return status.Error(codes.Unavailable, "")
-						}
-						respond()
-						return nil
-					}, policy)
-					err := accede.Transaction(t.Context(), "retries", func(ctx context.Context) error {
-						return call(ctx, pb.NewTestServiceClient(conn))
-					})
-					return attempts.Load(), err
-				}
-				attempts, err := run(func(ctx context.Context) { grpc.SetTrailer(ctx, metadata.Pairs("cause", "busy")) })
-				check(t, err)
-				equal(t, attempts, 2)
-				attempts, err = run(func(ctx context.Context) { accede.AfterCommit(ctx, nothing) })
-				equal(t, status.Code(err), codes.Unavailable)
-				equal(t, attempts, 1)
-			})
-		}
+		t.Run(name, func(t *testing.T) {
+			run := func(first func(context.Context)) (int32, error) {
+				var attempts atomic.Int32
+				conn := dial(t, accedegrpc.Server{}, accedegrpc.Client{}, func(ctx context.Context, respond func()) error {
+					if attempts.Add(1) == 1 {
+						first(ctx)
+						return status.Error(codes.Unavailable, "")
+					}
+					respond()
+					return nil
+				}, policy)
+				err := accede.Transaction(t.Context(), "retries", func(ctx context.Context) error {
+					return call(ctx, pb.NewTestServiceClient(conn))
+				})
+				return attempts.Load(), err
+			}
+			attempts, err := run(func(ctx context.Context) { grpc.SetTrailer(ctx, metadata.Pairs("cause", "busy")) })
+			check(t, err)
+			equal(t, attempts, 2)
+			attempts, err = run(func(ctx context.Context) { accede.AfterCommit(ctx, nothing) })
+			equal(t, status.Code(err), codes.Unavailable)
+			equal(t, attempts, 1)
+		})
 	}
 }
 
 func TestGRPCHandlerMaySendItsOwnHeader(t *testing.T) {
-	t.Setenv("ACCEDE_SAFETY", "1")
 	conn := dial(t, accedegrpc.Server{}, accedegrpc.Client{}, func(ctx context.Context, respond func()) error {
 		defer respond()
 		return cmp.Or(grpc.SetSendCompressor(ctx, "identity"), grpc.SendHeader(ctx, metadata.Pairs("shop", "open")))
@@ -253,7 +251,6 @@ func TestGRPCHandlerMaySendItsOwnHeader(t *testing.T) {
 }
 
 func TestGRPCOuterInterceptorMayTurnAnErrorIntoASuccess(t *testing.T) {
-	t.Setenv("ACCEDE_SAFETY", "1")
 	forgive := func(ctx context.Context, request any, _ *grpc.UnaryServerInfo, next grpc.UnaryHandler) (any, error) {
 		next(ctx, request)
 		return &pb.Empty{}, nil

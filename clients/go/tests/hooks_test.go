@@ -105,7 +105,7 @@ func TestWaitingHooksAreBounded(t *testing.T) {
 
 func TestHookWithTheRequestContextIsRefusedInsideATransaction(t *testing.T) {
 	hooks := make(journal, 9)
-	check(t, accede.Middleware{LocalByDefault: true}.Serve(t.Context(), nil, func(request context.Context) error {
+	check(t, accede.Middleware{}.Serve(t.Context(), nil, func(request context.Context) error {
 		err := accede.Transaction(request, "mistaken", func(context.Context) error { return hooks.register(request) })
 		contains(t, as[error](t, err).Error(), "pass the context")
 		equal(t, hooks.read(), "")

@@ -71,7 +71,7 @@ func TestTransportFollowsRedirectsAndLeavesTheRequestAlone(t *testing.T) {
 	server := httptest.NewServer(routes)
 	defer server.Close()
 	client := &http.Client{Transport: accede.Transport(nil)}
-	request := must(http.NewRequest("POST", server.URL+"/old", nil))
+	request := must(http.NewRequest("GET", server.URL+"/old", nil))
 	send := func(xid accede.XID) string {
 		response := must(client.Do(request.WithContext(accede.WithXID(t.Context(), xid))))
 		defer response.Body.Close()
@@ -106,6 +106,8 @@ func TestDeadlineTravelsThroughACalledService(t *testing.T) {
 
 func TestStrictTransportMakesAnIgnoredFailureRollBack(t *testing.T) {
 	url := startServer(t, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		w.Header().Set(accede.JoinedHeader, r.Header.Get(accede.Header))
+		w.Header().Set(accede.CallHeader, r.Header.Get(accede.CallHeader))
 		switch r.URL.Path {
 		case "/redirect":
 			http.Redirect(w, r, "/404", http.StatusTemporaryRedirect)
@@ -180,12 +182,12 @@ func TestLenientTransportHonorsRollbackOnly(t *testing.T) {
 		accede.RollBackOnly(r.Context(), "asked")
 	})))
 	rolledBack(t, accede.Transaction(t.Context(), "lenient", func(ctx context.Context) error {
-		return errorOf(post(ctx, &http.Client{Transport: accede.Transport(nil)}, url))
+		return errorOf(post(ctx, &http.Client{Transport: accede.LenientTransport(nil)}, url))
 	}), "requested a rollback")
 }
 
 func TestStrictCallThatHasLostItsContextIsNotLocal(t *testing.T) {
-	pool, service := openPool(t, poolConfig(1)), accede.Middleware{LocalByDefault: true}
+	pool, service := openPool(t, poolConfig(1)), accede.Middleware{}
 	url := startServer(t, service.Handler(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		fmt.Fprint(w, errorOf(pool.Exec(r.Context(), "INSERT INTO note DEFAULT VALUES")))
 	})))

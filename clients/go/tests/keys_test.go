@@ -23,7 +23,6 @@ import (
 	"accede/accedepgx"
 	"accede/accedesql"
 
-	"github.com/jackc/pgx/v5"
 	"github.com/lib/pq"
 )
 
@@ -93,7 +92,7 @@ func TestStoredKeyWithoutAResultReadsAsNull(t *testing.T) {
 	row := fmt.Sprintf(`{"content": "%d"}`, binary.BigEndian.Uint64(content[:]))
 	must(newCustomers(t).direct.Exec(t.Context(), "INSERT INTO accede_answer VALUES ($1, $2)", [16]byte(id[:]), []byte(row)))
 	check(t, accede.Transaction(t.Context(), "order", func(context.Context) error { return errSoldOut },
-		accede.WithKey(key), accede.WithResult(&result), accede.WithDatabase(accedepgx.Database(openPool(t, poolConfig(1))))))
+		accede.WithKey(key), accede.WithRequest(nil), accede.WithResult(&result), accede.WithDatabase(accedepgx.Database(openPool(t, poolConfig(1))))))
 	equal(t, result, nil)
 }
 
@@ -192,10 +191,11 @@ func TestBadKeyOrRequestRunsNothing(t *testing.T) {
 		"unsupported type":  accede.WithRequest(nothing),
 		"no hook":           accede.WithDatabase(accedesql.Database(plain)),
 	} {
-		err := accede.Transaction(t.Context(), "order", nil, accede.WithKey(rand.Text()), accede.WithoutDatabase(), option)
+		err := accede.Transaction(t.Context(), "order", nil, accede.WithKey(rand.Text()), accede.WithRequest(1), accede.WithoutDatabase(), option)
 		contains(t, as[*accede.BeginError](t, err).Error(), reason)
 	}
-	err := refusing(t, "Claim", http.StatusNotFound).Transaction(t.Context(), "order", nil, accede.WithKey("a"), accede.WithoutDatabase())
+	err := refusing(t, "Claim", http.StatusNotFound).Transaction(t.Context(), "order", nil,
+		accede.WithKey("a"), accede.WithRequest(1), accede.WithoutDatabase())
 	contains(t, as[*accede.BeginError](t, err).Error(), "upgrade")
 }
 
@@ -204,7 +204,7 @@ func TestResultThatADuplicateWouldNotGetRollsBack(t *testing.T) {
 	place := func(result accede.Option) error {
 		return accede.Transaction(t.Context(), "order", func(ctx context.Context) error {
 			return errorOf(pool.Exec(ctx, insert, rows.email("once")))
-		}, accede.WithKey(key), result, accede.WithDatabase(accedepgx.Database(pool)))
+		}, accede.WithKey(key), accede.WithRequest(1), result, accede.WithDatabase(accedepgx.Database(pool)))
 	}
 	var number any = 7
 	largest, tooLarge := strings.Repeat("a", 65534), strings.Repeat("a", 65535)
@@ -230,7 +230,7 @@ func ranAlone(t *testing.T) bool {
 	return true
 }
 
-// The default depends on all that a process has ever hooked, so this test needs one of its own.
+// The default depends on all pools of the process, so this test needs one of its own.
 func TestDefaultDatabaseIsTheOnlyHookedPool(t *testing.T) {
 	if ranAlone(t) {
 		return
@@ -239,7 +239,7 @@ func TestDefaultDatabaseIsTheOnlyHookedPool(t *testing.T) {
 	keeps := func() string {
 		key, runs := accede.WithKey(rand.Text()), 0
 		place := func() error {
-			return client.Transaction(t.Context(), "order", func(context.Context) error { runs++; return nil }, key)
+			return client.Transaction(t.Context(), "order", func(context.Context) error { runs++; return nil }, key, accede.WithRequest(1))
 		}
 		if err := cmp.Or(place(), place()); errors.As(err, new(*accede.BeginError)) && strings.Contains(err.Error(), "pass WithDatabase") {
 			return "asks"
@@ -248,11 +248,6 @@ func TestDefaultDatabaseIsTheOnlyHookedPool(t *testing.T) {
 		}
 		return map[int]string{1: "database", 2: "coordinator"}[runs]
 	}
-	equal(t, keeps(), "coordinator")
-	rolledBack(t, client.Transaction(t.Context(), "lazy", func(context.Context) error {
-		accedepgx.ConfigureConn(must(pgx.ParseConfig(requiredURL())))
-		return nil
-	}, accede.WithKey(rand.Text())), "pass WithDatabase")
 	equal(t, keeps(), "asks")
 	pool := must(accedepgx.NewPool(t.Context(), requiredURL()))
 	accedepgx.OpenDB(pool)

@@ -83,7 +83,7 @@ func transactors(t *testing.T) map[string]transactor {
 		}
 	}
 	pool := openPool(t, poolConfig(4))
-	proxied := openSQL(t, "pgx", os.Getenv("ACCEDE_TEST_PROXY_URL"))
+	proxied := openSQL(t, "pgx", localURL())
 	orm := must(gorm.Open(postgres.New(postgres.Config{Conn: proxied}), &gorm.Config{PrepareStmt: true}))
 	return map[string]transactor{
 		"direct":  on(openSQL(t, "pgx", os.Getenv("ACCEDE_TEST_DIRECT_URL")), accede.PostgreSQL),
@@ -311,7 +311,7 @@ func TestBadSecretsAreRefusedAndNotShown(t *testing.T) {
 }
 
 func TestPublishRefusesBadMessagesAndTransactions(t *testing.T) {
-	ctx, db := t.Context(), openSQL(t, "pgx", os.Getenv("ACCEDE_TEST_PROXY_URL"))
+	ctx, db := t.Context(), openSQL(t, "pgx", localURL())
 	tx := must(db.Begin())
 	defer tx.Rollback()
 	wide := func(size int) string { return strings.Repeat("é", size/2) + strings.Repeat("a", size%2) }
@@ -395,7 +395,7 @@ func TestMessagesFollowTheGlobalTransaction(t *testing.T) {
 func TestReceiveWithTheRequestContextIsRefusedInsideATransaction(t *testing.T) {
 	verifier := must(accede.NewVerifier(secrets...))
 	eachDriver(t, func(t *testing.T, begin beginner, rows customers) {
-		as[*accede.MessageError](t, accede.Middleware{LocalByDefault: true}.Serve(t.Context(), nil, func(request context.Context) error {
+		as[*accede.MessageError](t, accede.Middleware{}.Serve(t.Context(), nil, func(request context.Context) error {
 			return accede.Transaction(request, "mistaken", func(context.Context) error {
 				tx := begin(request)
 				defer tx.rollBack()

@@ -87,7 +87,7 @@ func TestManyTransactionsOnTwoConnectionsToMySQL(t *testing.T) {
 				var err error
 				switch n % 4 {
 				case 2:
-					err = write(t.Context(), name, "")
+					err = write(accede.Job(t.Context()), name, "local")
 				case 3:
 					err = write(accede.Local(t.Context()), name, "local")
 				default:
@@ -121,7 +121,7 @@ func TestNewConnectionToMySQLIsToldTheXID(t *testing.T) {
 			check(t, rows.add(ctx, db, "after a timeout"))
 
 			abandoned, cancel := context.WithCancel(ctx)
-			check(t, rows.add(ctx, must(db.BeginTx(abandoned, nil)), "abandoned"))
+			must(must(db.BeginTx(abandoned, nil)).ExecContext(ctx, "SELECT 1"))
 			cancel()
 			check(t, rows.add(ctx, db, "after a cancellation"))
 
@@ -131,7 +131,7 @@ func TestNewConnectionToMySQLIsToldTheXID(t *testing.T) {
 		})
 		equal(t, stateInMySQL(t, rows.add(leaked, db, "late")), "0A000")
 		equal(t, toldXID(leaked, db), "closed")
-		check(t, rows.add(t.Context(), db, "plain"))
+		check(t, rows.add(accede.Job(t.Context()), db, "plain"))
 		rows.expect("plain")
 	})
 }
@@ -192,7 +192,7 @@ func TestResponseVouchesForATransactionOfMySQL(t *testing.T) {
 
 func TestRetryRepeatsAWriteToARowOfMySQLThatIsUndone(t *testing.T) {
 	db, rows := openMySQL(t, 2), newItems(t, "ACCEDE_TEST_MYSQL_DIRECT_URL")
-	check(t, rows.add(t.Context(), db, "a"))
+	check(t, rows.add(accede.Job(t.Context()), db, "a"))
 	const rename = "UPDATE item SET name = concat(name, ?) WHERE id = 1"
 	for _, run := range []func(func(context.Context) error) error{
 		func(work func(context.Context) error) error { return accede.Transaction(t.Context(), "waits", work) },
@@ -261,9 +261,6 @@ func TestMessagesOfMySQLFollowTheGlobalTransaction(t *testing.T) {
 			equal(t, told, "local")
 			return nil
 		}))
-		check(t, inSQLTx(t.Context(), db, func(tx *sql.Tx) error {
-			return cmp.Or(rows.add(t.Context(), tx, "before"), errorOf(accede.Record(t.Context(), tx, accede.MySQL, sampleID, rand.Text())))
-		}))
 		equal(t, toldXID(t.Context(), db), "")
 	})
 }
@@ -290,7 +287,7 @@ func TestGORMOnMySQLCommitsAndRollsBackExactly(t *testing.T) {
 		}))
 		check(t, db.WithContext(accede.Local(t.Context())).AutoMigrate(&owner{}, &pet{}))
 		for _, name := range []string{"ann", "bob", "cy"} {
-			check(t, db.Create(&owner{Name: name, Photo: []byte{0xff, 0}, Pets: []pet{{Name: "rex"}}}).Error)
+			check(t, db.WithContext(accede.Job(t.Context())).Create(&owner{Name: name, Photo: []byte{0xff, 0}, Pets: []pet{{Name: "rex"}}}).Error)
 		}
 		state := func() string {
 			var owners []owner
@@ -329,7 +326,7 @@ func TestEnvironmentOnMySQL(t *testing.T) {
 	sell := func(ctx context.Context) error { return errorOf(db.ExecContext(ctx, "INSERT INTO sale VALUES (1)")) }
 	env.RolledBack(t, sell)
 	contains(t, failureOf(t, func(failing testing.TB) {
-		env.RolledBack(failing, func(context.Context) error { return sell(t.Context()) })
+		env.RolledBack(failing, func(context.Context) error { return sell(accede.Job(t.Context())) })
 	}), ".sale")
 }
 
@@ -359,7 +356,7 @@ func TestRetryRepeatsATextUnlessItHasCommittedAWrite(t *testing.T) {
 				}
 				return nil
 			}
-			err := accede.Retry(t.Context(), func(ctx context.Context) error { return accede.Retry(ctx, work) })
+			err := accede.Retry(accede.Job(t.Context()), func(ctx context.Context) error { return accede.Retry(ctx, work) })
 			equal(t, rows.value("SELECT count(*) FROM item"), "1")
 			equal(t, attempts, want)
 			equal(t, err == nil, want == 2)

@@ -83,7 +83,7 @@ func TestOpenReadOrEndedWriteDoesNotPreventTheCommit(t *testing.T) {
 	check(t, accede.Transaction(t.Context(), "reads", func(ctx context.Context) error {
 		// This rollback is never sent. pgx closes the connection instead.
 		dropped := must(pool.Begin(ctx))
-		must(dropped.Exec(ctx, insert, rows.email("dropped")))
+		must(dropped.Exec(ctx, "SELECT 1"))
 		as[error](t, dropped.Rollback(canceled(ctx)))
 
 		return cmp.Or(

@@ -81,7 +81,7 @@ func TestRawConnectionNeverServesItsPreviousUser(t *testing.T) {
 
 func TestRawWriteInAnEnclosingTransactionIsPendingOrRefused(t *testing.T) {
 	db, rows := openWrapped(t, "pgx"), newCustomers(t)
-	check(t, accede.Middleware{LocalByDefault: true}.Serve(t.Context(), nil, func(request context.Context) error {
+	check(t, accede.Middleware{}.Serve(t.Context(), nil, func(request context.Context) error {
 		enclose := func(before string, work func(context.Context, *pgx.Conn) error) error {
 			conn := must(db.Conn(request))
 			defer conn.Close()

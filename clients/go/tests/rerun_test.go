@@ -26,7 +26,7 @@ func TestRetriesResolveADeadlockAcrossDatabases(t *testing.T) {
 	for at, variable := range []string{"ACCEDE_TEST_HELD_URL", "ACCEDE_TEST_OTHER_URL"} {
 		pools[at] = must(accedepgx.NewPool(t.Context(), os.Getenv(variable)))
 		defer pools[at].Close()
-		must(pools[at].Exec(t.Context(), "INSERT INTO balance VALUES ('go', 0) ON CONFLICT (id) DO UPDATE SET version = 0"))
+		must(pools[at].Exec(accede.Job(t.Context()), "INSERT INTO balance VALUES ('go', 0) ON CONFLICT (id) DO UPDATE SET version = 0"))
 	}
 	add := func(ctx context.Context, at int) error {
 		if _, err := pools[at].Exec(ctx, "UPDATE balance SET version = version + 1 WHERE id = 'go'"); err != nil {

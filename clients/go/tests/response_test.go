@@ -146,7 +146,7 @@ func TestReplacementHasTheReasonUnlessTheBodyIsComplete(t *testing.T) {
 
 func TestRequestWithoutAnXIDIsNotHeld(t *testing.T) {
 	recorder := httptest.NewRecorder()
-	accede.Middleware{LocalByDefault: true}.Handler(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+	accede.Middleware{}.Handler(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 		equal(t, w, http.ResponseWriter(recorder))
 	})).ServeHTTP(recorder, httptest.NewRequest("POST", "/", nil))
 }
@@ -212,7 +212,9 @@ func TestHijackIsCheckedAndFinishesTheScope(t *testing.T) {
 		conn, _, err := w.(http.Hijacker).Hijack()
 		if err == nil {
 			defer conn.Close()
-			io.WriteString(conn, "HTTP/1.0 200 OK\r\n\r\n"+errorOf(pool.Exec(r.Context(), insert, "hijacked")).Error())
+			io.WriteString(conn, "HTTP/1.0 200 OK\r\n")
+			w.Header().Write(conn)
+			io.WriteString(conn, "\r\n"+errorOf(pool.Exec(r.Context(), insert, "hijacked")).Error())
 		}
 	}
 	contains(t, succeeds(t, hijack).text, "0A000")
@@ -306,7 +308,7 @@ func TestAllowedStatusDoesNotHideRollbackOnly(t *testing.T) {
 		return tx
 	}
 	check(t, run(404, func(w http.ResponseWriter, r *http.Request) {
-		defer write(r).rollBack()
+		defer begin(r.Context()).rollBack()
 		http.NotFound(w, r)
 	}))
 	rolledBack(t, run(404, func(w http.ResponseWriter, r *http.Request) {

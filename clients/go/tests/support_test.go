@@ -34,6 +34,10 @@ func TestMain(m *testing.M) {
 		panic("run these tests with: clients/testing/with-proxy clients/go/test")
 	}
 	os.Setenv("ACCEDE_BIN", os.Getenv("ACCEDE_TEST_DAEMON"))
+	// Otherwise unmarked writes would pass until the first test that has a transaction.
+	if os.Getenv("ACCEDE_TEST_ALONE") == "" {
+		accede.WithXID(context.Background(), 1)
+	}
 	m.Run()
 }
 
@@ -148,6 +152,10 @@ func post(ctx context.Context, client *http.Client, url string) (answer, error) 
 
 func requiredURL() string {
 	return os.Getenv("ACCEDE_TEST_PROXY_URL") + "?sslmode=disable&options=-c%20accede.xid%3Drequired"
+}
+
+func localURL() string {
+	return os.Getenv("ACCEDE_TEST_PROXY_URL") + "?sslmode=disable&options=-c%20accede.xid%3Dlocal"
 }
 
 func await(t *testing.T, what string, done func() bool) {

@@ -119,6 +119,6 @@ def start_proxy(
     if mode == "held":
         # A fast service is killed more than the default of 50 times within one timeout.
         command += ["--max-held-sessions", "100"]
-    processes.start(name, [*command, *listen], {**os.environ, "ACCEDE_SAFETY": "1"})
+    processes.start(name, [*command, *listen], os.environ)
     until("the proxy", lambda: web.get(f"http://{probes}/readyz") == 200)
     return port

@@ -1,5 +1,4 @@
 // The checkout in Go, with net/http and pgx. ../README.md lists its routes and settings.
-// Run it with ACCEDE_SAFETY=1.
 package main
 
 import (

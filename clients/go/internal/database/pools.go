@@ -15,25 +15,18 @@ type Pool struct {
 
 var hooked = struct {
 	sync.Mutex
-	pools       map[*Pool]struct{}
-	hasAnything bool
+	pools map[*Pool]struct{}
 }{pools: map[*Pool]struct{}{}}
 
 var errNoDefault = errors.New("cannot tell which database is to keep the result of its key, because the process " +
-	"does not have exactly one pool from accedepgx.NewPool or accedesql.Open; pass WithDatabase, or WithoutDatabase")
-
-// NoteHook records that the process has a database, even if it has no pool.
-func NoteHook() {
-	hooked.Lock()
-	defer hooked.Unlock()
-	hooked.hasAnything = true
-}
+	"does not have exactly one pool from accedepgx.NewPool or accedesql.Open; pass WithDatabase, or pass " +
+	"WithoutDatabase if the coordinator's memory of ten minutes is enough")
 
 // Register adds a pool, which must not change afterwards.
 func Register(pool *Pool) {
 	hooked.Lock()
 	defer hooked.Unlock()
-	hooked.pools[pool], hooked.hasAnything = struct{}{}, true
+	hooked.pools[pool] = struct{}{}
 }
 
 // Unregister removes a pool that has closed.
@@ -43,14 +36,11 @@ func Unregister(pool *Pool) {
 	delete(hooked.pools, pool)
 }
 
-// Default returns the process's only pool, or nil if it has never hooked a connection.
+// Default returns the process's only pool.
 func Default() (DB, error) {
 	hooked.Lock()
-	pools, hasAnything := slices.Collect(maps.Keys(hooked.pools)), hooked.hasAnything
+	pools := slices.Collect(maps.Keys(hooked.pools))
 	hooked.Unlock()
-	if !hasAnything {
-		return nil, nil
-	}
 	if len(pools) > 1 {
 		pools = slices.DeleteFunc(pools, func(pool *Pool) bool {
 			isClosed := pool.IsClosed != nil && pool.IsClosed()

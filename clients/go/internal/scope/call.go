@@ -7,11 +7,9 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"strings"
-
-	"accede/internal/checks"
 )
 
-// A strict client sends this header if its context is in no scope, so that the callee does not take
+// A strict client sends this header if its context may have lost an XID, so that the callee does not take
 // the call for an ordinary request.
 const (
 	LostHeader = "x-accede-context"
@@ -46,10 +44,10 @@ func (s *Scope) NotePassedOn(values func(header string) []string) {
 	}
 }
 
-// IdentifyCall returns the id for a call that may write, which is empty without the level. given are the call's
+// IdentifyCall returns the id for a call that may write, or "" without an XID. given are the call's
 // values of [CallHeader]. They are stale, unless another hook around this one has set them and awaits their echo.
 func (s *Scope) IdentifyCall(given []string) (id string, sent func()) {
-	if !s.HasXID() || !checks.HasLevel() {
+	if !s.HasXID() {
 		return "", func() {}
 	}
 	id = strings.Join(given, ",")
@@ -70,7 +68,6 @@ type Call struct {
 	scope     *Scope
 	name      string
 	mayStream bool // see StartLasting
-	check     *checks.Check
 }
 
 // StartCall adds a call to a scope that has an XID. The name must not contain secrets.
@@ -89,9 +86,8 @@ func (s *Scope) StartCall(name string, mayWrite bool) (*Call, error) {
 }
 
 // StartLasting adds work that a streaming response may come from, so it only has to end before the handler does.
-// It only trips the check if it is still pending then.
-func (s *Scope) StartLasting(check *checks.Check, name string) *Call {
-	call := &Call{scope: s, name: name, mayStream: true, check: check}
+func (s *Scope) StartLasting(name string) *Call {
+	call := &Call{scope: s, name: name, mayStream: true}
 	s.Enter(call)
 	return call
 }
@@ -112,7 +108,7 @@ func (c *Call) Answered(how string, isAcceptable, isRollBackOnly bool) {
 // CheckJoined takes the call's id, if any, and the headers of its success. An error has made the scope rollback-only.
 func (c *Call) CheckJoined(id string, values func(header string) []string) (err error) {
 	if !hasValue(values(JoinedHeader), c.scope.Hex()) {
-		err = checks.UnconfirmedCall.Trip(c.name + " succeeded without confirming the XID in " + JoinedHeader +
+		err = errors.New(c.name + " succeeded without confirming the XID in " + JoinedHeader +
 			", so a rollback may not undo its writes; add the middleware to that service, let gateways pass the " +
 			"x-accede headers, or make the call under Local")
 	} else if id != "" && !hasValue(values(CallHeader), id) {
@@ -127,13 +123,8 @@ func (c *Call) CheckJoined(id string, values func(header string) []string) (err 
 
 // CheckAllowed takes the values of [WrittenHeader] in an error response that the application allows.
 func (c *Call) CheckAllowed(how string, written []string) {
-	if !hasValue(written, "1") {
-		return
-	}
-	err := checks.AllowedErrorAfterWrite.Trip(c.name + " wrote, and then " + how +
-		", which the client allows; that service must check before it writes")
-	if err != nil {
-		c.scope.RollBackOnly(err.Error())
+	if hasValue(written, "1") {
+		c.Fail("wrote, and then " + how + ", which the client allows; that service must check before it writes")
 	}
 }
 
@@ -155,14 +146,10 @@ func (c *Call) End() { c.scope.Leave(c) }
 
 // Pending implements [Work].
 func (c *Call) Pending(_ *Scope, streaming bool) string {
-	reason := c.name + " was still in flight; wait for each call, and read each stream to its end"
-	switch {
-	case streaming && c.mayStream:
+	if streaming && c.mayStream {
 		return ""
-	case c.check != nil:
-		return c.check.Objection(reason)
 	}
-	return reason
+	return c.name + " was still in flight; wait for each call, and read each stream to its end"
 }
 
 // MayHoldLocks implements [Work].

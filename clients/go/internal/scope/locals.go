@@ -2,9 +2,8 @@ package scope
 
 import (
 	"context"
+	"errors"
 	"sync"
-
-	"accede/internal/checks"
 )
 
 // Locals has the open local transactions of one request, whichever scopes they began in. It is nil
@@ -49,7 +48,7 @@ func CheckEnclosing(ctx context.Context, global Tick) error {
 	}
 	for began := range locals.began.Range {
 		if began.(Tick) < global {
-			return checks.EnclosedAction.Trip("an action or a saga was called while a local transaction that is older than the " +
+			return errors.New("an action or a saga was called while a local transaction that is older than the " +
 				"global one was open, which could still fail after the global commit; begin it inside Transaction, or end it first")
 		}
 	}

@@ -14,6 +14,7 @@ import (
 
 	"accede/internal/gate"
 	"accede/internal/hooks"
+	"accede/internal/process"
 )
 
 // The values of accede.xid besides an XID and the empty string.
@@ -30,8 +31,10 @@ const (
 	Request                    // a caller sent the XID, and gets a response
 	Named                      // the application named the XID, so the scope has no end
 	LocalByDefault             // a request without an XID, whose writes are local
+	Job                        // the application has asked for local writes, where there was no scope
 	Local                      // the application has asked for local writes
 	Suspended                  // the application has left its transaction, without asking for those
+	Unmarked                   // a request without an XID, whose writes are not local
 )
 
 // Scope is a stretch of code in one transaction, or in none. Once it is finished, no new work can
@@ -53,7 +56,7 @@ type Scope struct {
 
 	// Closed when the server has finished with the request. It is nil unless that is the server of net/http.
 	Responded <-chan struct{}
-	// The transactions that a request of the kind LocalByDefault is running.
+	// The transactions that a job, or a request of the kind LocalByDefault, is running.
 	Shadows atomic.Int32
 	// Whether the handler of a request is running. It outlasts the scope if its response streams.
 	IsServing atomic.Bool
@@ -141,7 +144,15 @@ func (s *Scope) Is(kind Kind) bool { return s != nil && s.Kind == kind }
 func (s *Scope) HasXID() bool { return s != nil && s.XID != 0 }
 
 // IsLocal reports whether the scope is for writes outside any global transaction.
-func (s *Scope) IsLocal() bool { return s.Is(Local) || s.Is(LocalByDefault) }
+func (s *Scope) IsLocal() bool { return s.Is(Local) || s.Is(LocalByDefault) || s.Is(Job) }
+
+// NeedsNoMark reports whether the scope's work is ordinary only because the process has no XID to lose.
+func (s *Scope) NeedsNoMark() bool { return (s == nil || s.Is(Suspended)) && !process.NeedsMarks() }
+
+// MayHaveLostXID reports whether a strict client must send the [LostHeader].
+func (s *Scope) MayHaveLostXID() bool {
+	return s.Is(Unmarked) || s.IsShadowed() || (s == nil && process.NeedsMarks())
+}
 
 // MustNotWait reports whether a local scope's reads skip the wait for undecided writers. Inside a
 // transaction, they would wait for their own XID.
@@ -149,11 +160,11 @@ func (s *Scope) MustNotWait() bool {
 	return s.IsLocal() && ((s.IsSafe && s.IsServing.Load()) || s.Enclosing.MustBeJoined())
 }
 
-// IsShadowed reports whether the scope is a request that is running a transaction. Work with the request's
+// IsShadowed reports whether the scope is a request or job that is running a transaction. Work with its
 // own context has then most likely lost the transaction's, and must not become permanent in silence.
 func (s *Scope) IsShadowed() bool { return s != nil && s.Shadows.Load() > 0 }
 
-// UnlessLost returns nil for a request without an XID that is shadowed.
+// UnlessLost returns nil for a scope that is shadowed.
 func (s *Scope) UnlessLost() *Scope {
 	if s.IsShadowed() {
 		return nil

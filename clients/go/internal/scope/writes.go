@@ -1,9 +1,5 @@
 package scope
 
-import (
-	"accede/internal/checks"
-)
-
 // WrittenHeader is how a response says whether its request has written.
 const WrittenHeader = "x-accede-written"
 
@@ -73,10 +69,9 @@ func (s *Scope) NoteCall(mayWrite bool) (answered func(values func(name string) 
 
 // checkConflict says why the scope must not end with a success after a conflict, or returns "".
 func (s *Scope) checkConflict() string {
-	const mistake = "a local transaction met a serialization failure or a deadlock, and was not repeated; " +
-		"put it inside Retry, or return its error"
 	if s.HasConflict.Load() {
-		return checks.IgnoredConflict.Objection(mistake)
+		return "a local transaction met a serialization failure or a deadlock, and was not repeated; " +
+			"put it inside Retry, or return its error"
 	}
 	return ""
 }

@@ -2,20 +2,16 @@ package session
 
 import (
 	"context"
-
-	"accede/internal/checks"
 )
 
 // The kinds of server that a connection can reach without the proxy.
 const (
-	standby    = "standby"
-	readOnly   = "read-only" // only by default, or for most users
-	writable   = "writable"
-	uncaptured = "uncaptured" // writable PostgreSQL without the capture, where even reads are refused
+	standby  = "standby"
+	readOnly = "read-only" // only by default, or for most users
+	writable = "writable"  // where even reads are refused
 
 	serverQuery = "SELECT CASE WHEN pg_is_in_recovery() THEN '" + standby + "' " +
-		"WHEN current_setting('default_transaction_read_only') = 'on' THEN '" + readOnly + "' " +
-		"WHEN to_regnamespace('accede_capture') IS NULL THEN '" + uncaptured + "' ELSE '" + writable + "' END"
+		"WHEN current_setting('default_transaction_read_only') = 'on' THEN '" + readOnly + "' ELSE '" + writable + "' END"
 	mySQLReadOnlyQuery = "SHOW VARIABLES WHERE Variable_name IN ('read_only', 'transaction_read_only', 'tx_read_only') " +
 		"AND Value <> 'OFF'"
 )
@@ -79,13 +75,8 @@ func (s *Session) checkBypass(ctx context.Context) (err error) {
 			return err
 		}
 	}
-	switch s.server {
-	case uncaptured:
+	if s.server == writable {
 		return errBypass
-	case writable:
-		if reason := checks.Bypass.Objection(errBypass.text); reason != "" {
-			return refusal{Refused, reason}
-		}
 	}
 	return nil
 }
@@ -93,7 +84,7 @@ func (s *Session) checkBypass(ctx context.Context) (err error) {
 // checkRawBypass is checkBypass for statements that no guard sees.
 func (s *Session) checkRawBypass(ctx context.Context) error {
 	err := s.checkBypass(ctx)
-	if s.isBypassing() && (s.server == writable || (s.isMySQL && err == nil)) {
+	if err == nil && s.isBypassing() && s.isMySQL {
 		return errBypass
 	}
 	return err

@@ -18,8 +18,7 @@ const (
 	remedy     = "; begin and commit it inside the handler, or the function passed to Transaction"
 	stillOpen  = "a local transaction that had written was still open" + remedy
 	failedOpen = "a local transaction that had failed was still open" + remedy
-	rolledBack = "a local transaction was rolled back after the response was written; " +
-		"commit it, or roll it back before you respond"
+	rolledBack = "a local transaction was rolled back after the response was written; commit it before you respond"
 )
 
 var errFailedOpen = errors.New(failedOpen)
@@ -132,9 +131,9 @@ func (s *Session) hasWritten() (bool, error) {
 }
 
 // cannotJoin reports whether the local transaction has written outside any global one, so that the
-// proxy would refuse the target: an XID, or none in place of a shadowed request. It may still read there.
+// proxy would refuse the target: an XID, or none in place of local. It may still read there.
 func (s *Session) cannotJoin(target *scope.Scope) bool {
-	leavesLocal := s.told == scope.SettingLocal && (target == nil || target.HasXID())
+	leavesLocal := s.told == scope.SettingLocal && s.settingFor(target) != scope.SettingLocal
 	leavesNone := s.told == "" && target.HasXID()
 	if s.tx == nil || !(leavesLocal || leavesNone) {
 		return false

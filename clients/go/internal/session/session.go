@@ -3,6 +3,7 @@
 package session
 
 import (
+	"cmp"
 	"context"
 	"slices"
 	"sync"
@@ -39,10 +40,11 @@ type Conn interface {
 // has written. So a driver's hooks bracket each use with Start and End, or with Chore. The question
 // is only sent between those, and the next use waits for the answer.
 type Session struct {
-	conn     Conn
-	isMySQL  bool
-	isDirect bool          // whether it bypasses the proxy
-	chore    chan struct{} // a lock that can be awaited with a timeout; taken before mu
+	conn          Conn
+	isMySQL       bool
+	isDirect      bool          // whether it bypasses the proxy
+	hasOwnDefault bool          // see NoteLogin
+	chore         chan struct{} // a lock that can be awaited with a timeout; taken before mu
 
 	mu      sync.Mutex
 	told    string       // the value of accede.xid, or unsure
@@ -130,7 +132,7 @@ func (s *Session) bind(ctx context.Context) error {
 	s.bound = own
 	if s.tx == nil && s.status != Unknown {
 		s.turnTo(own)
-		return s.tell(ctx, own, own.Setting())
+		return s.tell(ctx, own, s.settingFor(own))
 	}
 	if err := s.enter(ctx, own); err != nil || s.tx == nil {
 		return err
@@ -232,14 +234,14 @@ func (s *Session) route(own *scope.Scope) *scope.Scope {
 	case own.HasXID() || own.Is(scope.Local):
 		return own
 	case s.tx == nil:
-		if own == nil || (own.IsLocal() && s.bound.IsLive()) {
-			return s.bound.UnlessLost()
+		if own == nil || own.Is(scope.Unmarked) || (own.IsLocal() && s.bound.IsLive()) {
+			return cmp.Or(s.bound.UnlessLost(), own)
 		}
 		return own
 	// Tx.Exec of database/sql passes the background context, so the local transaction decides.
 	case s.tx.joined.IsLive():
 		return s.tx.joined
-	case own.IsLocal() && !s.tx.base.HasXID():
+	case own.IsLocal() && !s.tx.base.HasXID(), own.Is(scope.Unmarked) && s.tx.base == nil:
 		return own
 	}
 	return s.tx.base.UnlessLost()
@@ -262,7 +264,7 @@ func (s *Session) enter(ctx context.Context, target *scope.Scope) error {
 	if isLive {
 		setting = target.Hex()
 	} else {
-		setting = target.Setting()
+		setting = s.settingFor(target)
 	}
 	err := check(ctx, s, setting)
 	if err == nil {

@@ -7,7 +7,6 @@ import (
 	"errors"
 	"slices"
 
-	"accede/internal/checks"
 	"accede/internal/scope"
 )
 
@@ -52,7 +51,7 @@ func (s *Session) start(ctx context.Context, text string, isPreparing bool) (con
 	if s.tx != nil {
 		st.began, st.attempt = s.tx.began, cmp.Or(st.attempt, s.tx.attempt)
 	}
-	st.parts = kindsOf(text, dialect{isMySQL: s.isMySQL, hasBackslashEscapes: s.isMySQL})
+	st.parts = kindsOf(text, s.dialect())
 	if len(st.parts) == 1 {
 		st.kind = st.parts[0]
 	}
@@ -91,6 +90,7 @@ func (st *Statement) join(ctx context.Context, text string) error {
 	if err := st.findReads(ctx); err != nil {
 		return err
 	}
+	st.warnIfUnmarked(text)
 	if s.tx != nil {
 		s.tx.serve(st.scope)
 	}
@@ -103,9 +103,7 @@ func (st *Statement) join(ctx context.Context, text string) error {
 		s.server = ""
 	}
 	err := s.checkBypass(ctx)
-	if err != nil && s.server == writable && slices.ContainsFunc(st.parts, kind.writes) {
-		err = errBypass // without the checks, it would be refused too
-	} else if err == nil && s.server != standby && (s.isMySQL || checks.AreOn() || !onlyLocksRows(text)) {
+	if err == nil && s.server != standby {
 		err = st.forbidWrites(ctx, text, errBypass)
 	}
 	if err != nil && s.tx == nil && len(s.running) == 0 {

@@ -14,6 +14,11 @@ var dollarQuote = regexp.MustCompile(`^\$([\pL_][\pL\d_]*)?\$`)
 // dialect says how a server splits a text into words.
 type dialect struct{ isMySQL, hasBackslashEscapes bool }
 
+// dialect assumes the server's default setting for backslashes.
+func (s *Session) dialect() dialect {
+	return dialect{isMySQL: s.isMySQL, hasBackslashEscapes: s.isMySQL}
+}
+
 // statements yields the words of each statement in lower case, with its quoted names, dots and opening parentheses.
 func (d dialect) statements(text string) iter.Seq[[]string] {
 	return func(yield func([]string) bool) {

@@ -27,7 +27,6 @@ var (
 	db       *sql.DB
 	verifier *accede.Verifier
 	client   = &http.Client{Transport: accede.StrictTransport(nil, http.StatusNotFound)}
-	hasLevel = os.Getenv("ACCEDE_SAFETY") == "1"
 )
 
 func inTx(ctx context.Context, work func(*sql.Tx) error) error {
@@ -138,9 +137,6 @@ func open(url string) (*sql.DB, error) {
 
 func main() {
 	url := os.Getenv("DATABASE_URL") + "?sslmode=disable"
-	if !hasLevel {
-		url += "&options=-c%20accede.xid%3Drequired"
-	}
 	var err error
 	if db, err = open(url); err != nil {
 		log.Fatal(err)
@@ -168,5 +164,5 @@ func main() {
 			}
 		})
 	}
-	log.Fatal(http.ListenAndServe(address, accede.Middleware{LocalByDefault: !hasLevel}.Handler(routes)))
+	log.Fatal(http.ListenAndServe(address, accede.Handler(routes)))
 }

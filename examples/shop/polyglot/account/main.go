@@ -1,6 +1,6 @@
 // The shop's account service, with GORM behind accede proxy.
 //
-//	account LISTEN    with ACCOUNT_DATABASE_URL and ACCEDE_SAFETY=1
+//	account LISTEN    with ACCOUNT_DATABASE_URL
 package main
 
 import (

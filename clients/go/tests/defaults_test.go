@@ -8,8 +8,6 @@ import (
 	"fmt"
 	"net/http"
 	"net/url"
-	"os"
-	"os/exec"
 	"strings"
 	"testing"
 
@@ -22,48 +20,31 @@ import (
 	pb "google.golang.org/grpc/interop/grpc_testing"
 )
 
-func useLevel(t *testing.T) { t.Setenv("ACCEDE_SAFETY", "1") }
-
-func TestUnknownLevelStopsTheProcess(t *testing.T) {
-	t.Setenv("ACCEDE_SAFETY", "true")
-	output, err := exec.Command(os.Args[0], "-test.run=^$").CombinedOutput()
-	as[*exec.ExitError](t, err)
-	contains(t, string(output), `"true" is not a level that this version knows; set ACCEDE_SAFETY to 1, or upgrade Accede`)
-}
-
-func TestLevelOverridesTheSwitchOfTheChecks(t *testing.T) {
-	useLevel(t)
-	t.Setenv("ACCEDE_CHECKS", "warn")
-	err := inTransaction(t, nothing, accede.WithKey(rand.Text()), accede.WithoutDatabase())()
-	equal(t, strings.HasSuffix(fmt.Sprint(err), "pass WithRequest"), true)
-}
-
-func TestLevelMakesTheTransportStrict(t *testing.T) {
+func TestTransportIsStrict(t *testing.T) {
 	address, transport := startServer(t, accede.Handler(http.NotFoundHandler())), accede.Transport(nil)
 	ignoreFailure := func(transport http.RoundTripper) error {
 		return inTransaction(t, func(ctx context.Context) error {
 			return errorOf(post(ctx, &http.Client{Transport: transport}, address))
 		})()
 	}
-	t.Setenv("ACCEDE_CHECKS", "all")
-	check(t, ignoreFailure(transport))
-	useLevel(t)
 	rolledBack(t, ignoreFailure(transport), "404")
 	check(t, ignoreFailure(accede.LenientTransport(nil)))
 }
 
-func TestLevelMakesRequestsLocalByDefault(t *testing.T) {
+func TestRequestsAreLocalByDefault(t *testing.T) {
 	pool := openPool(t, poolConfig(1))
 	write := func(ctx context.Context) error { return errorOf(pool.Exec(ctx, insert, rand.Text())) }
 	overGRPC := func(server accedegrpc.Server) error {
 		conn := dial(t, server, accedegrpc.Client{Lenient: true}, func(ctx context.Context, _ func()) error { return write(ctx) })
 		return grpcCalls["unary"](t.Context(), pb.NewTestServiceClient(conn))
 	}
-	refused(t, accede.Middleware{}.Serve(t.Context(), nil, write))
-	useLevel(t)
 	check(t, accede.Middleware{}.Serve(t.Context(), nil, func(ctx context.Context) error {
 		refused(t, accede.Middleware{NoLocalByDefault: true}.Serve(ctx, nil, write))
 		return write(ctx)
+	}))
+	check(t, accede.Middleware{NoLocalByDefault: true}.Serve(t.Context(), nil, func(ctx context.Context) error {
+		refused(t, accede.Middleware{}.Serve(ctx, nil, write))
+		return accede.Middleware{LocalByDefault: true}.Serve(ctx, nil, write)
 	}))
 	check(t, overGRPC(accedegrpc.Server{}))
 	contains(t, fmt.Sprint(overGRPC(accedegrpc.Server{NoLocalByDefault: true})), "0A000")
@@ -88,7 +69,7 @@ func attemptsOf(t *testing.T, conflict string, work func(ctx context.Context, st
 	return attempts
 }
 
-func TestLevelKeepsRetryFromRepeatingACommittedWrite(t *testing.T) {
+func TestRetryDoesNotRepeatACommittedWrite(t *testing.T) {
 	eachDriver(t, func(t *testing.T, begin beginner, _ customers) {
 		writeAnd := func(ctx context.Context, statement string) error {
 			tx := begin(ctx)
@@ -101,24 +82,20 @@ func TestLevelKeepsRetryFromRepeatingACommittedWrite(t *testing.T) {
 			}
 		}
 		same := func(ctx context.Context) context.Context { return ctx }
-		equal(t, attemptsOf(t, conflict, after(same)), 2)
-		useLevel(t)
 		equal(t, attemptsOf(t, conflict, after(same)), 1)
 		equal(t, attemptsOf(t, conflict, after(accede.Local)), 2)
 		equal(t, attemptsOf(t, conflict, writeAnd), 2)
 	})
 }
 
-func TestLevelLetsRetryRepeatATextThatAConflictHasUndone(t *testing.T) {
-	useLevel(t)
+func TestRetryRepeatsATextThatAConflictHasUndone(t *testing.T) {
 	db := openWrapped(t, "postgres")
 	equal(t, attemptsOf(t, conflict, func(ctx context.Context, statement string) error {
 		return errorOf(db.ExecContext(ctx, "INSERT INTO customer (email) VALUES (gen_random_uuid()); "+statement))
 	}), 2)
 }
 
-func TestLevelKeepsRetryFromRepeatingACommittedWriteInMySQL(t *testing.T) {
-	useLevel(t)
+func TestRetryDoesNotRepeatACommittedWriteInMySQL(t *testing.T) {
 	db, rows := openMySQL(t, 1), newItems(t, "ACCEDE_TEST_MYSQL_DIRECT_URL")
 	writeAnd := func(ctx context.Context, step string) error {
 		return inSQLTx(ctx, db, func(tx *sql.Tx) error {
@@ -136,8 +113,7 @@ func TestLevelKeepsRetryFromRepeatingACommittedWriteInMySQL(t *testing.T) {
 	}), 1)
 }
 
-func TestLevelKeepsRetryFromRepeatingACommittedTransaction(t *testing.T) {
-	useLevel(t)
+func TestRetryDoesNotRepeatACommittedTransaction(t *testing.T) {
 	begin, rows := pgxBeginner(t), newCustomers(t)
 	contains(t, fmt.Sprint(accede.Retry(t.Context(), func(ctx context.Context) error {
 		check(t, accede.Transaction(ctx, "once", func(ctx context.Context) error { return writeWith(ctx, begin, rows.email("once")) }))
@@ -145,20 +121,7 @@ func TestLevelKeepsRetryFromRepeatingACommittedTransaction(t *testing.T) {
 	})), "a write that it has committed")
 }
 
-func TestLevelRefusesAKeyWithoutADatabase(t *testing.T) {
-	if ranAlone(t) {
-		return
-	}
-	useLevel(t)
-	key, request := accede.WithKey(rand.Text()), accede.WithRequest(1)
-	refusal := as[*accede.BeginError](t, inTransaction(t, nothing, key, request)())
-	contains(t, refusal.Error(), "WithDatabase, or pass WithoutDatabase")
-	check(t, inTransaction(t, nothing, key, request, accede.WithoutDatabase())())
-}
-
-// The proxy of the environment gets the level, and so refuses the writes that are not local.
 func TestPoolThatIsLocalByItsURLIsLocalAgainAfterATransaction(t *testing.T) {
-	useLevel(t)
 	env := accedetest.Start(t, newDatabaseURL())
 	open := func(driver, options string) *sql.DB {
 		address := must(url.Parse(env.DatabaseURL))
