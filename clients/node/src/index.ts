@@ -21,7 +21,14 @@ export {
 export type { MiddlewareOptions } from "./calls/incoming.js";
 export { middleware, type Middleware } from "./calls/middleware.js";
 export type { ClientOptions } from "./calls/outgoing.js";
-export { currentXid, local, rollBackOnly, safeToRepeat, withoutXid } from "./context/current.js";
+export {
+  currentXid,
+  job,
+  local,
+  rollBackOnly,
+  safeToRepeat,
+  withoutXid,
+} from "./context/current.js";
 export {
   AccedeError,
   ActionError,

@@ -10,7 +10,7 @@ import type { Json } from "./context/coordinator-calls.js";
 import { withoutXid } from "./context/current.js";
 import { AccedeError, messageOf } from "./context/errors.js";
 import { checkDuration, HttpCalls } from "./coordinator/client.js";
-import { checksForTests, type DevProcess, startDev } from "./coordinator/dev-process.js";
+import { type DevProcess, startDev } from "./coordinator/dev-process.js";
 import {
   currentOverrides,
   type Listener,
@@ -34,8 +34,7 @@ let isStarting = false;
 
 /**
  * Starts `accede dev` on a database. Until `stop`, it is the default coordinator, and all `Actions`
- * of this process are served on a loopback port, whatever their URL and secret. It follows
- * `ACCEDE_SAFETY`, and sets `ACCEDE_CHECKS=all` unless that variable has a value.
+ * of this process are served on a loopback port, whatever their URL and secret.
  */
 export async function startEnvironment(options: EnvironmentOptions = {}): Promise<Environment> {
   const { databaseUrl = process.env.ACCEDE_TEST_DATABASE_URL, mode = "at" } = options;
@@ -68,7 +67,7 @@ class Environment {
   readonly #dev: DevProcess;
   readonly #server: Server;
   readonly #overrides: Overrides;
-  readonly #earlierVariables = { ...process.env };
+  readonly #earlierCoordinator = process.env.ACCEDE_COORDINATOR;
   #stopped: Promise<void> | undefined;
 
   constructor(dev: DevProcess, server: Server) {
@@ -91,7 +90,6 @@ class Environment {
     this.#overrides = { calls, secret: dev.secret, keySalt: randomUUID(), serve };
     setOverrides(this.#overrides);
     process.env.ACCEDE_COORDINATOR = dev.coordinator;
-    process.env.ACCEDE_CHECKS = checksForTests();
   }
 
   /** Waits for every transaction, undo, confirm, cancel and message, or says what is left. */
@@ -153,11 +151,8 @@ class Environment {
 
   async #stop(): Promise<void> {
     setOverrides(undefined);
-    for (const name of ["ACCEDE_COORDINATOR", "ACCEDE_CHECKS"]) {
-      const earlier = this.#earlierVariables[name];
-      if (earlier === undefined) Reflect.deleteProperty(process.env, name);
-      else process.env[name] = earlier;
-    }
+    if (this.#earlierCoordinator === undefined) delete process.env.ACCEDE_COORDINATOR;
+    else process.env.ACCEDE_COORDINATOR = this.#earlierCoordinator;
     await this.#dev.stop();
     this.#server.close().closeAllConnections();
   }

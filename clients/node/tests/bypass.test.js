@@ -6,16 +6,17 @@ import { randomUUID } from "node:crypto";
 import { readFileSync } from "node:fs";
 import { before, test } from "node:test";
 
-import { instrumentMysql2, instrumentPg, local, withXid } from "accede";
+import { instrumentMysql2, instrumentPg, job, local, withXid } from "accede";
 import mysql2 from "mysql2/promise";
 import pg from "pg";
 import QueryStream from "pg-query-stream";
 
 import { LIBRARIES, newPostgres } from "./libraries.js";
 import * as mysql from "./mysql.js";
-import { detached, directPool, emails, newPool, saying, turnChecksOn, XID } from "./support.js";
+import { detached, directPool, emails, newPool, saying, XID } from "./support.js";
 
 const { ACCEDE_TEST_HELD_DIRECT_URL: BARE, ACCEDE_TEST_DIRECT_URL: CAPTURED } = process.env;
+const READ_ONLY = `${BARE}?options=-c%20default_transaction_read_only%3Don`;
 const database = directPool(BARE);
 const insert = (email) => `INSERT INTO customer (email) VALUES ('${email}')`;
 const inXid = (work) => withXid(XID, work);
@@ -60,14 +61,15 @@ for (const [, server, section] of STATEMENTS.matchAll(/^\[(\w+)\]\n((?:(?!\[).*\
         continue;
       }
       const expect = verdict === "runs" ? assert.doesNotReject : refused;
-      const attempt = () => inXid(() => rows(text));
-      await expect(attempt, text);
-      await rows("BEGIN");
-      await expect(attempt, text);
-      await rows("COMMIT");
+      await inXid(async () => {
+        await expect(() => rows(text), text);
+        await rows("BEGIN");
+        await expect(() => rows(text), text);
+        await rows("COMMIT");
+      });
       assert.deepEqual(await rows("SELECT id FROM ledger WHERE account = 'direct'"), [], text);
     }
-    await rows("DELETE FROM balance WHERE id = 'a'");
+    await (await SERVERS[server](t))("DELETE FROM balance WHERE id = 'a'");
   });
 }
 
@@ -119,27 +121,26 @@ for (const [name, open, { url, insert, list, spellings }] of CASES) {
 
 for (const name of ON_POSTGRES) {
   const open = LIBRARIES[name];
-  test(`${name}: reads work, but with all checks only on a read-only server`, async (t) => {
+  test(`${name}: reads need a read-only server, and the capture refuses only local`, async (t) => {
     const { run, begin } = await open(t, 1, CAPTURED);
     const id = randomUUID();
     const writePlainly = AsyncResource.bind(async (tx) => await run(insert(id), tx));
     const readAndWrite = async (tx) => {
       await run("SET TRANSACTION ISOLATION LEVEL REPEATABLE READ", tx);
-      await run("SELECT '; COMMIT' -- ; END", tx);
       await local(() => run("SELECT 1", tx));
       await writePlainly(tx);
     };
-    await inXid(() => begin(readAndWrite).then(() => run("SELECT 1")));
+    await inXid(() => begin(readAndWrite));
     await refused(() => local(() => run(insert(`${id} alone`))));
     await run("SELECT 1");
     await refused(() => begin((tx) => local(() => run(insert(`${id} inside`), tx))));
     await refused(() => local(() => run(insert(`${id} after`))));
-    assert.deepEqual(await emails(id), [id]);
+    await job(() => run(insert(`${id} job`)));
+    assert.deepEqual(await emails(id), [id, `${id} job`]);
 
-    turnChecksOn(t);
     await refused(() => inXid(() => run("SELECT 1")));
-    const reader = await open(t, 1, `${BARE}?options=-c%20default_transaction_read_only%3Don`);
-    await inXid(() => reader.run("SELECT 1"));
+    const reader = await open(t, 1, READ_ONLY);
+    await inXid(() => reader.run("SELECT '; COMMIT' -- ; END"));
     const write = async (tx) => {
       await reader.run("SET TRANSACTION READ WRITE", tx);
       await reader.run(insert(id), tx);
@@ -149,39 +150,29 @@ for (const name of ON_POSTGRES) {
 }
 
 for (const [name, open] of Object.entries(mysql.LIBRARIES)) {
-  test(`${name} on MySQL: reads work, but not with all checks`, async (t) => {
-    const { run, begin } = await open(t, 1, mysql.DIRECT);
+  test(`${name} on MySQL: reads need a read-only server, and a job writes`, async (t) => {
+    const { run } = await open(t, 1, mysql.DIRECT);
     const id = randomUUID();
-    const readBetweenWrites = async (tx) => {
-      await local(() => run(mysql.insert(id), tx));
-      await run("SELECT 1", tx);
-      await refused(async () => await run(`SELECT add_buyer('${id} hidden')`, tx));
-    };
-    await inXid(async () => {
-      await run("SELECT id FROM buyer LIMIT 1 FOR UPDATE");
-      await assert.rejects(async () => await run("SELECT missing"), saying(/Unknown column/));
-      await begin(readBetweenWrites);
-    });
+    await refused(() => inXid(() => run("SELECT 1")));
+    await job(() => run(mysql.insert(id)));
     assert.deepEqual(await mysql.emails(id), [id]);
-    turnChecksOn(t);
-    const read = inXid(() => run("SELECT 1"));
-    await assert.rejects(read, saying(/ACCEDE_CHECKS=warn allows this/));
   });
 }
 
 test("the streams and prepared statements of mysql2 are guarded too", async (t) => {
   const pool = mysql.newPool(t, { connectionLimit: 1 }, mysql.DIRECT);
+  // The pool replaces a connection that has refused a write.
+  pool.pool.on("connection", (opened) => opened.query("SET SESSION TRANSACTION READ ONLY"));
   const id = randomUUID();
   const stream = (text) => pool.pool.query(text).stream().toArray();
   await inXid(async () => {
     assert.deepEqual(await stream("SELECT 1 AS one"), [{ one: 1 }]);
     await assert.rejects(stream(`SELECT add_buyer('${id}')`), { sqlState: "25006" });
     assert.deepEqual((await pool.execute("SELECT ? AS one", ["1"]))[0], [{ one: "1" }]);
-    await refused(pool.execute("SELECT add_buyer(?) FROM (SELECT 1) one FOR UPDATE", [id]));
+    await assert.rejects(pool.execute("SELECT add_buyer(?)", [id]), saying(/25006|0A000/));
     await assert.rejects(pool.execute("SELECT missing"), /Unknown column/);
   });
-  await pool.query(mysql.insert(`${id} plain`));
-  assert.deepEqual(await mysql.emails(id), [`${id} plain`]);
+  assert.deepEqual(await mysql.emails(id), []);
 });
 
 test("a standby that has been promoted is guarded", async (t) => {
@@ -198,7 +189,7 @@ test("a standby that has been promoted is guarded", async (t) => {
 });
 
 test("the cursors of pg are guarded too", async (t) => {
-  const client = await newPool(t, { connectionString: BARE }).connect();
+  const client = await newPool(t, { connectionString: READ_ONLY }).connect();
   const read = (text) => inXid(() => client.query(new QueryStream(text)).toArray());
   await assert.rejects(read("TABLE added"), { code: "0A000" });
   assert.deepEqual(await read("SELECT 1 AS one"), [{ one: 1 }]);
@@ -207,7 +198,7 @@ test("the cursors of pg are guarded too", async (t) => {
 
 for (const version of [3, 4]) {
   test(`the fragments, savepoints and reservations of postgres.js ${version} are guarded`, async (t) => {
-    const sql = newPostgres(t, version, 1, BARE);
+    const sql = newPostgres(t, version, 1, READ_ONLY);
     const id = randomUUID();
     await inXid(async () => {
       await refused(sql`${sql.unsafe(`COMMIT; ${insert(id)}`)}`.simple());
@@ -221,7 +212,7 @@ for (const version of [3, 4]) {
       await reserved`SELECT 1`;
       reserved.release();
     });
-    await sql.unsafe(insert(id));
+    await sql.begin("READ WRITE", (tx) => tx.unsafe(insert(id)));
     assert.deepEqual(await emails(id, database), [id]);
   });
 }

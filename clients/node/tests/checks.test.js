@@ -15,52 +15,35 @@ import {
 import axios from "axios";
 
 import { recorded } from "./callbacks.js";
-import {
-  gate,
-  locally,
-  newPool,
-  serve,
-  serveJoined,
-  STILL_RUNNING,
-  turnChecksOn,
-  XID,
-} from "./support.js";
+import { gate, locally, newPool, serve, serveJoined, STILL_RUNNING, XID } from "./support.js";
 
-const strictFetch = instrumentFetch({ strict: true });
+const strictFetch = instrumentFetch();
 const post = (url, send = strictFetch) => send(url, { method: "POST" });
 const newAxios = (options) => instrumentAxios(axios.create({ proxy: false }), options);
 const order = (work, options) => transaction("order", work, options);
 const respond = (_, response) => response.end();
 
-/** Without the switch, the mistakes pass with one warning in all. With it, each is refused. */
-async function checkSwitch(t, problem, mistakes) {
-  const { mock } = t.mock.method(process, "emitWarning", () => {});
-  for (const mistake of mistakes) await mistake();
-  const warnings = mock.calls.map((call) => call.arguments[0]).filter((it) => problem.test(it));
-  assert.equal(warnings.length, 1);
-  assert.match(warnings[0], /ACCEDE_SAFETY=1/);
-  turnChecksOn(t);
-  const isExplained = (error) =>
-    problem.test(error) && String(error).includes("(ACCEDE_CHECKS=warn allows this)");
-  for (const mistake of mistakes) await assert.rejects(mistake, isExplained);
+async function checkRefused(problem, mistakes) {
+  for (const mistake of mistakes) await assert.rejects(mistake, problem);
 }
 
 test("a strict call that may write must be confirmed", async (t) => {
   const bare = await serve(t, respond);
   const other = await serve(t, (_, response) => response.setHeader("x-accede-joined", XID).end());
-  await checkSwitch(t, /does not confirm/, [
+  await checkRefused(/does not confirm/, [
     () => order(() => post(bare).catch(() => {})),
     () => order(() => post(other, newAxios())),
   ]);
   const joined = await serveJoined(t, respond);
   const moved = await serve(t, (_, response) => response.writeHead(307, { location: joined }).end());
-  const gateway = await serve(t, ({ headers }, response) =>
-    response.setHeader("x-accede-joined", [XID, headers["x-accede-xid"]]).end(),
-  );
+  const gateway = await serve(t, ({ headers }, response) => {
+    response.setHeader("x-accede-call", headers["x-accede-call"]);
+    response.setHeader("x-accede-joined", [XID, headers["x-accede-xid"]]).end();
+  });
   await order(async () => {
     for (const send of [strictFetch, newAxios()])
       await Promise.all([post(joined, send), send(bare), local(() => post(bare, send))]);
-    await post(bare, instrumentFetch());
+    await post(bare, instrumentFetch({ strict: false }));
     await post(gateway);
     await strictFetch(moved, { method: "POST", redirect: "manual" });
   });
@@ -71,9 +54,9 @@ test("an action or a saga must not run inside an older local transaction", async
   const enclosed = async (work) => {
     const done = gate();
     const handler = (_, response) => done.open(locally(pool, work).finally(() => response.end()));
-    await Promise.all([done, fetch(await serveJoined(t, handler, { localByDefault: true }))]);
+    await Promise.all([done, fetch(await serveJoined(t, handler))]);
   };
-  await checkSwitch(t, /began before the global one/, [
+  await checkRefused(/began before the global one/, [
     () => enclosed(() => order(() => charge())),
     () => enclosed(() => runSaga("trip", [charge.step()])),
     () => locally(pool, (client) => order(() => client.query("SELECT 1").then(() => charge()))),
@@ -81,9 +64,9 @@ test("an action or a saga must not run inside an older local transaction", async
   await order(() => locally(pool, () => charge()));
 });
 
-test("a key must have its request", async (t) => {
+test("a key must have its request", async () => {
   const keyed = (request) => order(() => 1, { key: randomUUID(), request, database: false });
-  await checkSwitch(t, /has no request/, [keyed]);
+  await checkRefused(/has no request/, [keyed]);
   await keyed(null);
 });
 
@@ -93,24 +76,15 @@ test("retry must not repeat a lenient call that may write", async (t) => {
     const ends = [() => Promise.reject({ code: "40001" }), () => {}];
     return order(() => retry(() => post(url, send).then(ends.shift())).catch(() => {}));
   };
-  const lenient = [instrumentFetch(), newAxios({ strict: false })];
-  await checkSwitch(t, /repeats? POST/, lenient.map(mistake));
+  const lenient = [instrumentFetch({ strict: false }), newAxios({ strict: false })];
+  await checkRefused(/repeats? POST/, lenient.map(mistake));
 });
 
-test("with an unknown XID, a task joins only after a synchronous withXid", async (t) => {
-  const leak = async (wrap = (tasks) => tasks) => {
-    const returned = gate();
-    const [xid] = await withXid(XID, () => wrap([returned.then(() => order((xid) => xid))]));
-    returned.open();
-    return xid;
-  };
-  const { mock } = t.mock.method(process, "emitWarning", () => {});
-  // A synchronous function, such as `next`, has only started the work.
-  assert.equal(await leak(), XID);
-  assert.match(mock.calls[0].arguments[0], /withXid has returned/);
-  assert.notEqual(await leak(async (tasks) => tasks), XID);
-  turnChecksOn(t);
-  assert.notEqual(await leak(), XID);
+test("a task that outlives withXid does not join an unknown XID, and pending work rolls back", async () => {
+  const returned = gate();
+  const [leaked] = await withXid(XID, () => [returned.then(() => order((xid) => xid))]);
+  returned.open();
+  assert.notEqual(await leaked, XID);
   const unawaited = (xid) => local(() => withXid(xid, () => void order(gate)));
   await assert.rejects(order(unawaited), STILL_RUNNING);
 });
@@ -124,8 +98,7 @@ test("an inner transaction must not outlast the response", async (t) => {
     if (response.status === 424) throw new Error(await response.text());
   };
   const problem = /still running after the response/;
-  await assert.rejects(() => order(() => call("/unawaited")), problem);
-  await checkSwitch(t, problem, [() => order(() => call("/piped"))]);
+  await checkRefused(problem, [() => order(() => call("/unawaited")), () => order(() => call("/piped"))]);
 });
 
 test("a released stream must be read to its end, but a short body need not", async (t) => {
@@ -134,7 +107,7 @@ test("a released stream must be read to its end, but a short body need not", asy
     response.write(url.startsWith("/long") ? Buffer.alloc(2 ** 21) : "text");
     if (url.endsWith("/ended")) response.end();
   });
-  await checkSwitch(t, /still streaming/, [
+  await checkRefused(/still streaming/, [
     () => order(() => post(`${url}/events`)),
     () => order(() => post(`${url}/long`)),
     () => order(() => newAxios().post(`${url}/long`, "", { responseType: "stream" })),

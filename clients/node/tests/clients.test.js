@@ -4,12 +4,12 @@ import { test } from "node:test";
 import { instrumentAxios, instrumentFetch, local, retry, transaction, withoutXid } from "accede";
 import axios from "axios";
 
-import { detached, serve, STILL_RUNNING } from "./support.js";
+import { detached, serve, serveJoined, STILL_RUNNING } from "./support.js";
 
 /** Each returns a function that gets a URL's text, and may or may not throw for an error status. */
 const CLIENTS = {
   fetch: (options) => {
-    const fetch = instrumentFetch({ strict: true, ...options });
+    const fetch = instrumentFetch(options);
     return async (url, signal, method) => (await fetch(url, { signal, method })).text();
   },
   axios: (options) => {
@@ -68,7 +68,7 @@ for (const [name, newClient] of Object.entries(CLIENTS)) {
   });
 
   test(`${name}: retry repeats a call only if it reads`, async (t) => {
-    const [url, send, methods] = [await serveFaults(t), newClient(), []];
+    const [url, send, methods] = [await serveJoined(t, (_, response) => response.end()), newClient(), []];
     const attempt = async (method) => {
       await send(`${url}/200`, undefined, method);
       if (methods.push(method) % 2) throw Object.assign(new Error("conflict"), { code: "40001" });
@@ -110,7 +110,7 @@ test("fetch: aborting a body that was never read does not roll back", async (t) 
   const url = await serve(t, (_, response) => response.write("endless"));
   const controller = new AbortController();
   await transaction("test", async () => {
-    await instrumentFetch(fetch, { strict: true })(url, controller);
+    await instrumentFetch(fetch)(url, controller);
     controller.abort();
   });
 });

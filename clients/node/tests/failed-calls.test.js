@@ -20,7 +20,6 @@ import {
   rolledBack,
   serve,
   serveJoined,
-  turnChecksOn,
 } from "./support.js";
 
 const DRIVERS = {
@@ -61,7 +60,7 @@ for (const [name, [open, table]] of Object.entries(DRIVERS)) {
     });
   });
 
-  test(`${name}: with all checks, a commit must follow a caught conflict`, async (t) => {
+  test(`${name}: a commit must follow a caught conflict`, async (t) => {
     const { run, begin } = await open(t, 1);
     const conflict = async (tx) => {
       if (table === "customer") return run(CONFLICT, tx);
@@ -71,14 +70,12 @@ for (const [name, [open, table]] of Object.entries(DRIVERS)) {
       return run(second, tx);
     };
     const caught = () => assert.rejects(begin(conflict));
-    turnChecksOn(t);
     await assert.rejects(transaction("test", caught), /was not repeated/);
     await transaction("test", () => caught().then(() => begin((tx) => run("SELECT 1", tx))));
   });
 }
 
 test("only a commit makes up for a conflict on a reserved connection", async (t) => {
-  turnChecksOn(t);
   for (const version of [3, 4]) {
     const sql = newPostgres(t, version, 1);
     const work = (end) => async () => {
@@ -123,7 +120,7 @@ test("a call counts unless it is safe, or its response denies a write", async (t
   const writer = await serveJoined(t, (_, response) => response.end(void write()));
   const api = accede.instrumentAxios(axios.create({ proxy: false }), { strict: false });
   await rolledBack(async () => {
-    for (const send of [accede.instrumentFetch(), api]) {
+    for (const send of [accede.instrumentFetch({ strict: false }), api]) {
       await checkWritten(t, "0", () => send(bare));
       await checkWritten(t, "0", () => send(reader, { method: "POST" }));
       await checkWritten(t, "1", () => send(bare, { method: "POST" }));
@@ -172,7 +169,6 @@ test("a caller may leave a stream that has written, but not a request without a 
 });
 
 test("a request that is safe to repeat may fail or break off after a write", async (t) => {
-  turnChecksOn(t);
   const seen = gate();
   const url = await serveJoined(t, async ({ url }, response) => {
     if (url !== "/unsafe") accede.safeToRepeat();

@@ -8,7 +8,7 @@ import { DataSource } from "typeorm";
 import { deliver, newXid, recorded, signed } from "./callbacks.js";
 import { LIBRARIES } from "./libraries.js";
 import { LIBRARIES as ON_MYSQL } from "./mysql.js";
-import { direct, eventually, gate, locally, newPool, required, rolledBack } from "./support.js";
+import { direct, eventually, gate, locally, newPool, rolledBack } from "./support.js";
 
 const { ACCEDE_TEST_HELD_URL: HELD, ACCEDE_TEST_MARIADB_URL: MARIADB } = process.env;
 
@@ -20,7 +20,7 @@ async function typeOrmOnMariaDb(t) {
 
 const EVERYWHERE = {
   ...LIBRARIES,
-  "pg in held mode": (t, max) => LIBRARIES.pg(t, max, required(HELD)),
+  "pg in held mode": (t, max) => LIBRARIES.pg(t, max, HELD),
   "TypeORM on MariaDB": typeOrmOnMariaDb,
   ...Object.fromEntries(Object.entries(ON_MYSQL).map(([name, open]) => [`${name} on MySQL`, open])),
 };

@@ -25,8 +25,6 @@ import {
   newPool,
   rolledBack,
   STILL_RUNNING,
-  turnChecksOn,
-  turnLevelOn,
   undecided,
 } from "./support.js";
 
@@ -185,7 +183,7 @@ test("a failure after a write has rolled back when its status arrives", async (t
   const shop = await connect(t, { unary });
   for (const [code, written, expected] of [
     [UNAVAILABLE, "0", "active"],
-    [NOT_FOUND, "1", "active"],
+    [NOT_FOUND, "1", "rolled-back"],
     [UNAVAILABLE, "1", "rolled-back"],
   ]) {
     await rolledBack(async (xid) => {
@@ -241,7 +239,7 @@ test("work that outlives a call follows the outcome, or stays ordinary", async (
     late = new Promise((resolve) => (start = resolve)).then(() => pool.query(INSERT, [request]));
     respond(null, "");
   };
-  const { unary } = await connect(t, { unary: handler }, { server: { localByDefault: true } });
+  const { unary } = await connect(t, { unary: handler });
   const call = (email) => unary(email).then(() => start());
   await transaction("test", () => call("outliving committed")).then(() => late);
   await local(() => call("outliving ordinary")).then(() => late);
@@ -257,13 +255,12 @@ test("localByDefault does not cover a caller that has lost its context", async (
       () => respond(null, "written"),
       ({ code }) => respond(null, code),
     );
-  const shop = await connect(t, { unary }, { server: { localByDefault: true } });
+  const shop = await connect(t, { unary });
   assert.equal(await shop.unary("by default, lost"), "0A000");
   assert.equal(await local(() => shop.unary("by default")), "written");
 });
 
-test("with the checks on, a success must confirm the XID", async (t) => {
-  turnChecksOn(t);
+test("a success must confirm the XID", async (t) => {
   const unary = (call, respond) => {
     if (call.request === "own head") call.sendMetadata(new grpc.Metadata());
     respond(null, "");
@@ -277,8 +274,7 @@ test("with the checks on, a success must confirm the XID", async (t) => {
   await assert.rejects(transaction("test", swallowed), { detail: /does not confirm/ });
 });
 
-test("at the level, each call has a new id, and starts once through two layers", async (t) => {
-  turnLevelOn(t);
+test("each call has a new id, and starts once through two layers", async (t) => {
   const unary = ({ metadata }, respond) => {
     afterCommit(() => {});
     respond(null, metadata.get("x-accede-call").join());
@@ -294,8 +290,7 @@ test("at the level, each call has a new id, and starts once through two layers",
   });
 });
 
-test("at the level, the channel's retry runs only if the first attempt has not written", async (t) => {
-  turnLevelOn(t);
+test("the channel's retry runs only if the first attempt has not written", async (t) => {
   const ids = [];
   const unary = ({ request, metadata }, respond) => {
     if (request === "write") afterCommit(() => {});
@@ -333,7 +328,6 @@ test("a repeat of a call that has written and succeeded does not run", async (t)
 });
 
 test("a call that is passed on with its metadata runs in both services", async (t) => {
-  turnLevelOn(t);
   const last = await connect(t, { unary: (_, respond) => respond(null, "taken") });
   const interceptors = [(options, next) => new grpc.InterceptingCall(next(options))];
   const unary = ({ request, metadata }, respond) =>

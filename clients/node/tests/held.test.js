@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import { randomUUID } from "node:crypto";
 import { describe, test } from "node:test";
 
-import { afterCommit, Coordinator, instrumentFetch, transaction } from "accede";
+import { afterCommit, Coordinator, instrumentFetch, local, transaction } from "accede";
 import Cursor from "pg-cursor";
 
 import { LIBRARIES, newPostgres, newPrisma } from "./libraries.js";
@@ -17,7 +17,6 @@ import {
   gate,
   INSERT,
   newPool,
-  required,
   rolledBack,
   saying,
   serveJoined,
@@ -25,11 +24,11 @@ import {
 } from "./support.js";
 
 const { env } = process;
-const HELD_URL = required(env.ACCEDE_TEST_HELD_URL);
+const HELD_URL = env.ACCEDE_TEST_HELD_URL;
 const database = directPool(env.ACCEDE_TEST_HELD_DIRECT_URL);
 const visible = (prefix) => emails(prefix, database);
 const insert = (email) => `INSERT INTO customer (email) VALUES ('${email}')`;
-const strictFetch = instrumentFetch({ strict: true });
+const strictFetch = instrumentFetch();
 
 for (const [name, open] of Object.entries(LIBRARIES)) {
   describe(name, () => {
@@ -130,7 +129,7 @@ for (const second of ["HELD", "OTHER"]) {
         email: randomUUID(),
       }));
       const run = (text) => (row) => rows[row].pool.query(text, [rows[row].email]);
-      await Promise.all([0, 1].map(run(INSERT)));
+      await local(() => Promise.all([0, 1].map(run(INSERT))));
       const increment = run("UPDATE customer SET orders = orders + 1 WHERE email = $1");
       const url = await serveJoined(t, async (request, response) => {
         await increment(Number(request.url.slice(1))).catch(() => (response.statusCode = 500));

@@ -18,7 +18,6 @@ import {
   direct,
   INSERT,
   newPool,
-  required,
   serve,
 } from "./support.js";
 
@@ -47,7 +46,7 @@ const closing = (t, db, method) => (t.after(() => db[method]()), db);
 const DATABASES = {
   pg: (t) => newPool(t, { max: 1 }),
   "pg in held mode": (t) =>
-    newPool(t, { max: 1, connectionString: required(process.env.ACCEDE_TEST_HELD_URL) }),
+    newPool(t, { max: 1, connectionString: process.env.ACCEDE_TEST_HELD_URL }),
   Knex: (t) =>
     closing(
       t,
@@ -105,7 +104,7 @@ test("a request may have dates", async () => {
 test("empty results keep their type, at the coordinator and in the database", async (t) => {
   const [database, forgetting] = [newPool(t), await forgetful(t)];
   for (const result of [undefined, null, "", "undefined", 0, false]) {
-    const options = { key: randomUUID(), database };
+    const options = { key: randomUUID(), request: null, database };
     await transaction("order", () => result, options);
     assert.equal(await transaction("order", never, options), result);
     assert.equal(await forgetting.transaction("order", never, options), result);
@@ -116,7 +115,7 @@ test("empty results keep their type, at the coordinator and in the database", as
 
 test("the option retries claims the key again", async (t) => {
   const database = newPool(t);
-  const options = { key: randomUUID(), database };
+  const options = { key: randomUUID(), request: null, database };
   let attempts = 0;
   const work = async () => (++attempts < 2 ? database.query(CONFLICT) : attempts);
   assert.equal(await transaction("order", work, { ...options, retries: 1 }), 2);
@@ -126,7 +125,7 @@ test("the work does not start after an abort during the search for its key", asy
   const [database, controller] = [newPool(t, { max: 1 }), new AbortController()];
   database.once("acquire", () => controller.abort());
   const work = t.mock.fn();
-  const options = { key: randomUUID(), database, signal: controller.signal };
+  const options = { key: randomUUID(), request: null, database, signal: controller.signal };
   await assert.rejects(transaction("order", work, options), { name: "AbortError" });
   await database.query("SELECT");
   assert.equal(work.mock.callCount(), 0);
@@ -134,7 +133,7 @@ test("the work does not start after an abort during the search for its key", asy
 
 test("an unusable result rolls the work back", async (t) => {
   const database = newPool(t);
-  const options = { key: randomUUID(), database };
+  const options = { key: randomUUID(), request: null, database };
   for (const result of [{ at: new Date() }, 1n]) {
     const work = () => database.query(INSERT, [options.key]).then(() => result);
     await assert.rejects(transaction("order", work, options), /rolls back, because its result/);
@@ -152,6 +151,7 @@ test("a joined key does not commit without the local transaction that has its wo
       await client.query("BEGIN");
       await transaction("take", async () => void (await client.query(statement, [key])), {
         key,
+        request: null,
         database,
       });
       await client.query(end);
@@ -164,7 +164,7 @@ test("a joined key does not commit without the local transaction that has its wo
 });
 
 test("retry does not repeat an attempt that has stored a key", async (t) => {
-  const options = { key: randomUUID(), database: newPool(t) };
+  const options = { key: randomUUID(), request: null, database: newPool(t) };
   let attempts = 0;
   const attempt = async () => {
     await transaction("take", () => ++attempts, options);
@@ -188,22 +188,11 @@ test("bad keys, requests and databases are refused, and no key is none", async (
     ...[direct, client, null, true].map((database) => [{ database }, /takes an instrumented pool/]),
     [{ database: unprepared }, /accede schema create URL/],
   ]) {
-    const given = { key: randomUUID(), database: pool, ...options };
+    const given = { key: randomUUID(), request: null, database: pool, ...options };
     await assert.rejects(transaction("order", never, given), message);
   }
   for (const key of [undefined, null])
     assert.equal(await transaction("order", () => 1n, { key }), 1n);
-});
-
-test("a pool that the work instruments keeps its result", async () => {
-  const result = randomUUID();
-  const script = `
-    const { instrumentPg, transaction } = require("accede");
-    const pool = new (require("pg").Pool)({ connectionString: "${connectionString}" });
-    const work = () => (instrumentPg(pool), "${result}");
-    transaction("order", work, { key: "${result}" }).finally(() => pool.end());`;
-  await evaluate(script);
-  assert.equal((await direct.query(STORED, [result])).rowCount, 1);
 });
 
 test("the default database is the only pool, and is never guessed", async () => {
@@ -212,7 +201,7 @@ test("the default database is the only pool, and is never guessed", async () => 
     const pg = require("pg");
     const { DataSource } = require("typeorm");
     const report = () =>
-      transaction("order", () => "${randomUUID()}", { key: require("crypto").randomUUID() })
+      transaction("order", () => "${randomUUID()}", { key: require("crypto").randomUUID(), request: null })
         .then(console.log, (error) => console.log(error.message));
     (async () => {
       await report();
@@ -227,7 +216,7 @@ test("the default database is the only pool, and is never guessed", async () => 
     })();`;
   const { stdout } = await evaluate(script);
   const [none, bare, one, several] = stdout.split("\n");
-  assert.equal(one, none);
+  assert.match(none, /instrument a pool .* database: false/);
   assert.match(bare, /no single pool, so a key needs the option database/);
   assert.match(several, /several pools, so a key needs the option database/);
   assert.equal((await direct.query(STORED, [one])).rowCount, 1);

@@ -23,18 +23,16 @@ import {
   gate,
   newPool,
   relay,
-  required,
   rolledBack,
   saying,
   serve,
   serveJoined,
-  turnChecksOn,
   undecided,
   warning,
 } from "./support.js";
 
 const { afterCommit, Coordinator, currentXid, local, outcome, transaction, withXid } = accede;
-const HELD = required(process.env.ACCEDE_TEST_HELD_URL);
+const HELD = process.env.ACCEDE_TEST_HELD_URL;
 const held = directPool(process.env.ACCEDE_TEST_HELD_DIRECT_URL);
 const insert = (email, table = "customer") => `INSERT INTO ${table} (email) VALUES ('${email}')`;
 const rename = (from, to, table = "customer") =>
@@ -80,15 +78,15 @@ for (const [name, open, { url, table, list }] of CASES) {
       assert.deepEqual(await list(id), []);
     });
 
-    test("a task of withXid belongs to the transaction until that is decided", async (t) => {
+    test("a task of withXid cannot write until the transaction has committed", async (t) => {
       const { run, begin } = await open(t, 1, url);
       const [id, ended, committed] = [randomUUID(), gate(), gate()];
       const write = (email) => begin((tx) => run(insert(email, table), tx));
       const leave = (xid, start, work) => local(() => withXid(xid, async () => [start.then(work)]));
       await rolledBack(async (xid) => {
-        const [task] = await leave(xid, ended, () => transaction("save", () => write(id)));
+        const [task] = await leave(xid, ended, () => write(id));
         ended.open();
-        await task;
+        await refused(task);
       });
       const [task] = await transaction("test", (xid) => leave(xid, committed, () => write(`${id} 1`)));
       committed.open();
@@ -161,19 +159,18 @@ test("earlier middleware can use the database before it ends the response", asyn
     response.end = (body) => pool.query("SELECT 1").then(() => end(body));
     accede.middleware()(request, response, () => response.end("done"));
   });
-  const call = async () => (await accede.instrumentFetch({ strict: true })(url)).text();
+  const call = async () => (await accede.instrumentFetch()(url)).text();
   assert.equal(await transaction("test", call), "done");
 });
 
 const CLIENTS = {
-  fetch: (url, signal) => accede.instrumentFetch({ strict: true })(url, { method: "POST", signal }),
+  fetch: (url, signal) => accede.instrumentFetch()(url, { method: "POST", signal }),
   axios: (url, signal) =>
     accede.instrumentAxios(axios.create({ proxy: false })).post(url, "", { signal }),
 };
 
 for (const [name, post] of Object.entries(CLIENTS)) {
   test(`${name}: a late call waits for the decision, unless it is aborted`, async (t) => {
-    turnChecksOn(t);
     const seen = [];
     const url = await serve(t, ({ headers }, response) => {
       seen.push(Object.keys(headers).filter((name) => name.startsWith("x-accede")));
@@ -205,7 +202,7 @@ for (const [kind, send] of Object.entries({
       await pool.query(insert(id));
       listened.open(listener(once(response.end(), "close")));
     };
-    await Promise.all([send(await serveJoined(t, handler, { localByDefault: true })), listened]);
+    await Promise.all([send(await serveJoined(t, handler)), listened]);
     assert.deepEqual(await emails(id, held), [`${id} sent`]);
   });
 }
@@ -232,7 +229,7 @@ test("late work gives up once if the coordinator stays silent", async (t) => {
   await logged;
 });
 
-test("a transaction after withXid joins, is refused by the checks, or begins anew", async (t) => {
+test("a transaction after withXid is refused before the decision, and begins anew after it", async (t) => {
   const afterBlock = async (xid) => {
     const ended = gate();
     const start = async () => [ended.then(() => transaction("save", (own) => own))];
@@ -240,12 +237,7 @@ test("a transaction after withXid joins, is refused by the checks, or begins ane
     ended.open();
     return task;
   };
-  const decided = await transaction("test", async (xid) => {
-    assert.equal(await afterBlock(xid), xid);
-    return xid;
-  });
-  assert.notEqual(await afterBlock(decided), decided);
-  turnChecksOn(t);
+  const decided = await transaction("test", (xid) => xid);
   assert.notEqual(await afterBlock(decided), decided);
   await rolledBack(async (xid) => {
     await assert.rejects(afterBlock(xid), { name: "RolledBackError", code: "REQUESTED" });

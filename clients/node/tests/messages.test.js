@@ -14,7 +14,9 @@ import { DataSource } from "typeorm";
 
 import { connectionString, direct, eventually, locally, XID } from "./support.js";
 
-const { ACCEDE_TEST_RECEIVER: RECEIVER, ACCEDE_TEST_PROXY_URL: PROXY } = process.env;
+const RECEIVER = process.env.ACCEDE_TEST_RECEIVER;
+/** For the libraries that are not instrumented. */
+const PROXY = `${connectionString}?options=-c%20accede.xid%3Dlocal`;
 const SECRETS = process.env.ACCEDE_TEST_SECRETS.split(" ");
 const OTHER_SECRET = `whsec_${"A".repeat(32)}`;
 const AWKWARD = 'C:\\tmp \\x41 "quoted" it\'s %41 $1 ? + \n\u00e9\u4e16\u{1f600}';

@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import { randomUUID } from "node:crypto";
 import { test } from "node:test";
 
-import { retry, transaction } from "accede";
+import { job, retry, transaction } from "accede";
 
 import { insert, newPool, newSequelize, PROXY, rows, visit } from "./mysql.js";
 
@@ -20,7 +20,8 @@ async function outcomeOf(repeat, work) {
   const email = randomUUID();
   await rows(insert(email));
   let attempts = 0;
-  await repeat(() => work(email, ++attempts === 1).catch(asConflict)).catch((error) => {
+  const attempt = () => work(email, ++attempts === 1).catch(asConflict);
+  await job(() => repeat(attempt)).catch((error) => {
     assert.equal(error.sqlState, "40001", error);
   });
   const [{ visits }] = await rows("SELECT visits FROM buyer WHERE email = ?", [email]);
@@ -74,7 +75,7 @@ test("a batch of mariadb is repeated only if it has left nothing", async (t) => 
     assert.deepEqual(await outcomeOf(inside, two), [1, 0]);
     assert.deepEqual(await outcomeOf(retry, two), [1, 1]);
     assert.deepEqual(await outcomeOf(around, two), [2, 2]);
-    assert.deepEqual(await outcomeOf(inside, atomic), [2, 2]);
-    assert.deepEqual(await outcomeOf(inside, one), [2, 1]);
+    assert.deepEqual(await outcomeOf(retry, atomic), [2, 2]);
+    assert.deepEqual(await outcomeOf(retry, one), [2, 1]);
   });
 });

@@ -22,8 +22,8 @@ import { checkRush } from "./rush.js";
 import {
   direct as directPg,
   eventually,
+  fetchAndCommit,
   gate,
-  heedlessFetch as fetch,
   newPool as newPgPool,
   rolledBack,
   serve,
@@ -41,7 +41,7 @@ for (const [name, open] of Object.entries(LIBRARIES)) {
         (email) => run(insert(email)),
         (email) => begin((tx) => run(insert(email), tx)),
         async (email) => {
-          await assert.rejects(async () => await run("INSERT INTO buyer (email) VALUES (NULL)"));
+          await assert.rejects(async () => await run("SELECT missing FROM buyer"));
           await run(insert(email));
         },
       ]);
@@ -63,7 +63,7 @@ for (const [name, open] of Object.entries(LIBRARIES)) {
       await assert.rejects(enclosed(insert(id)), STILL_OPEN);
       await enclosed("SELECT 1 FROM buyer LIMIT 1");
       // The one connection has not kept the transaction that failed.
-      await run(insert(`${id} later`));
+      await local(() => run(insert(`${id} later`)));
       await awaitEmails(id, [`${id} later`]);
     });
 
@@ -78,7 +78,7 @@ for (const [name, open] of Object.entries(LIBRARIES)) {
             await after(tx);
           }).catch(() => {});
         const url = await serve(t, express().use(middleware()).get("/", handler));
-        return (await transaction("test", () => fetch(url))).status;
+        return (await fetchAndCommit(url)).status;
       };
       assert.equal(await respondInside(insert(`${id} kept`)), 200);
       assert.equal(await respondInside("SELECT 1", (tx) => run(insert(`${id} later`), tx)), 200);

@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 
-import { instrumentKnex, transaction } from "accede";
+import { instrumentKnex, local, transaction } from "accede";
 import { eq } from "drizzle-orm";
 import { int, mysqlTable, varchar } from "drizzle-orm/mysql-core";
 import { drizzle } from "drizzle-orm/mysql2";
@@ -130,7 +130,7 @@ test("TypeORM's connection is usable after a deadlock in a savepoint", async (t)
     isFirstDone();
     await tx.transaction((inner) => inner.query(second));
   };
-  await assert.rejects(db.transaction(work), { errno: 1213 });
+  await assert.rejects(local(() => db.transaction(work)), { errno: 1213 });
   await transaction("test", () => db.query(first));
   assert.deepEqual(await visits(), [1, 0]);
 });

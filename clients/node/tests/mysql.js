@@ -44,7 +44,7 @@ export function awaitEmails(prefix, expected) {
 }
 
 export function checkXids(ways) {
-  return checkXidsStayApart(ways, { isRequired: false, list: emails });
+  return checkXidsStayApart(ways, { list: emails });
 }
 
 /**

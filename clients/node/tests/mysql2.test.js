@@ -116,7 +116,7 @@ test("tasks that share a connection and a prepared statement keep their XIDs", a
 test("a connection has the setting of each task, also after a reset or a new user", async (t) => {
   const connection = newConnection(t).promise();
   const shown = async () => (await connection.query(SHOW))[0][0][0];
-  await transaction("test", async (xid) => {
+  await rolledBack(async (xid) => {
     const all = [shown(), local(shown), shown(), withoutXid(shown), shown()];
     assert.deepEqual(await Promise.all(all), [xid, "local", xid, "", xid]);
     for (const renew of [() => connection.reset(), () => connection.changeUser({})]) {

@@ -95,9 +95,9 @@ for (const version of Object.keys(POSTGRES_JS)) {
     assert.deepEqual(await emails(email), [email]);
   });
 
-  test(`postgres.js ${version} allows BEGIN only on a reserved connection`, async (t) => {
+  test(`postgres.js ${version} allows BEGIN under an XID only on a reserved connection`, async (t) => {
     const sql = newPostgres(t, version, 1);
-    await assert.rejects(sql`BEGIN`, /use sql.begin/);
+    await rolledBack(() => assert.rejects(sql`BEGIN`, /use sql.begin/));
     await reserved(sql, async (connection) => {
       await connection`BEGIN`;
       const attempt = transaction("test", () => add(connection, "reserved"));

@@ -13,7 +13,7 @@ import fastify from "fastify";
 import Koa from "koa";
 
 import { EXPRESSES } from "./expresses.js";
-import { gate, heedlessFetch, rolledBack, serve, serveJoined, turnLevelOn } from "./support.js";
+import { gate, heedlessFetch, rolledBack, serve, serveJoined } from "./support.js";
 
 const write = () => afterCommit(() => {});
 const attempt = (url, id, body) =>
@@ -143,7 +143,7 @@ const CLIENTS = {
 };
 
 for (const [name, newClient] of Object.entries(CLIENTS)) {
-  test(`${name}: each call that may write has a new id, only at the level`, async (t) => {
+  test(`${name}: each call that may write has a new id`, async (t) => {
     const url = await serveJoined(t, ({ headers }, response) => {
       write();
       response.end(headers["x-accede-call"]);
@@ -153,15 +153,12 @@ for (const [name, newClient] of Object.entries(CLIENTS)) {
       const send = () => newClient(options)(url, { method, headers });
       return transaction("test", async () => (await Promise.all([send(), send()])).join());
     };
-    assert.equal(await idsOf("POST"), ",");
-    turnLevelOn(t);
     assert.equal(await idsOf("GET"), ",");
     for (const options of [{}, { strict: false }])
       assert.match(await idsOf("POST", options), /^([0-9a-f]{16}),(?!\1)[0-9a-f]{16}$/);
   });
 
-  test(`${name}: at the level, a success must echo the id`, async (t) => {
-    turnLevelOn(t);
+  test(`${name}: a success must echo the id`, async (t) => {
     const url = await serve(t, ({ url, headers }, response) => {
       response.setHeader("x-accede-joined", headers["x-accede-xid"]);
       response.setHeader("x-accede-call", url === "/" ? "old" : ["a", headers["x-accede-call"]]).end();
@@ -172,8 +169,7 @@ for (const [name, newClient] of Object.entries(CLIENTS)) {
     await assert.rejects(swallowed, { detail: /upgrade the called service's .* headers$/ });
   });
 
-  test(`${name}: at the level, redirects and allowed statuses pass`, async (t) => {
-    turnLevelOn(t);
+  test(`${name}: redirects and allowed statuses pass`, async (t) => {
     const last = await serveJoined(t, ({ method }, response) => response.end(method));
     const first = await serveJoined(t, ({ url }, response) =>
       response.writeHead(Number(url.slice(1)), { location: last + url }).end(),
@@ -189,7 +185,6 @@ for (const [name, newClient] of Object.entries(CLIENTS)) {
 }
 
 test("a retry beneath fetch repeats the id, and a reused echo does not", async (t) => {
-  turnLevelOn(t);
   const ids = [];
   const url = await serveJoined(t, ({ headers }, response) => {
     ids.push(headers["x-accede-call"]);

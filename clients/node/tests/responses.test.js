@@ -89,7 +89,7 @@ for (const [order, layers, express, caught] of STACKS) {
     });
     const url = await serve(t, app);
     const attempt = transaction("test", async () => {
-      const response = await instrumentFetch({ strict: true })(url, { method: "POST" });
+      const response = await instrumentFetch()(url, { method: "POST" });
       const { status, headers } = response;
       assert.deepEqual(await response.json(), { msg: "thé is sold out" });
       assert.deepEqual([status, headers.get("set-cookie"), headers.get("etag")], [424, null, null]);
@@ -124,7 +124,7 @@ test("Fastify: a reply waits for the commit, and fails with it or with a later e
   const pool = newPool(t);
   const app = fastify({ forceCloseConnections: true });
   t.after(() => app.close());
-  await app.register(fastifyPlugin, { localByDefault: true });
+  await app.register(fastifyPlugin);
   app.post("/", async (request, reply) => {
     await locally(pool, async (client) => {
       await client.query(INSERT, [`fastify ${request.body}`]);
@@ -265,7 +265,7 @@ test("an event stream is released at once, and breaks if it then writes", async 
     response.end();
   });
   const attempt = transaction("test", async () => {
-    const response = await instrumentFetch({ strict: true })(url);
+    const response = await instrumentFetch()(url);
     seen.open();
     await assert.rejects(response.text());
   });

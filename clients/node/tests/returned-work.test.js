@@ -10,7 +10,7 @@ import { setTimeout as sleep } from "node:timers/promises";
 
 import { currentXid, local, transaction } from "accede";
 
-import { emails, gate, INSERT, newPool, turnLevelOn, warning } from "./support.js";
+import { emails, gate, INSERT, newPool, warning } from "./support.js";
 
 /** The members by which RxJS recognizes an Observable. */
 const observable = { subscribe: assert.fail, "@@observable": assert.fail };
@@ -25,7 +25,6 @@ test("an Observable or a generator rolls back, and the error names the remedy", 
     transaction("test", () => pool.query(INSERT, [id]).then(() => result));
   await assert.rejects(returning(observable), { name: "TypeError", message: /lastValueFrom/ });
   await assert.rejects(transaction("test", results), /returned a generator.* iterate/);
-  turnLevelOn(t);
   await assert.rejects(returning(results()), /returned a generator/);
   const inner = () => transaction("inner", () => observable).catch(() => {});
   await assert.rejects(transaction("test", inner), { detail: /lastValueFrom/ });
@@ -88,7 +87,6 @@ test("the listeners and callbacks of a returned stream are not confined", async 
 });
 
 test("a lazy result leaves late work alone", async (t) => {
-  turnLevelOn(t);
   const [pool, id] = [newPool(t), randomUUID()];
   const streams = [Readable.from(["tea"]), new PassThrough(), new ReadableStream()];
   for (const lazy of [...streams, "tea".matchAll(/a/g), () => {}]) {

@@ -8,10 +8,8 @@ import express from "express";
 import knex from "knex";
 
 const { DATABASE_URL, PORT, PROVIDER_URL, WEBHOOK_SECRET } = process.env;
-const hasLevel = process.env.ACCEDE_SAFETY === "1";
-const connection = hasLevel ? DATABASE_URL : `${DATABASE_URL}?options=-c%20accede.xid%3Drequired`;
-const db = accede.instrumentKnex(knex({ client: "pg", connection }));
-const fetch = accede.instrumentFetch({ allow: [404], ...(!hasLevel && { strict: true }) });
+const db = accede.instrumentKnex(knex({ client: "pg", connection: DATABASE_URL }));
+const fetch = accede.instrumentFetch({ allow: [404] });
 const verifier = new accede.Verifier(WEBHOOK_SECRET);
 const withoutContext = AsyncResource.bind((work) => work());
 
@@ -133,7 +131,7 @@ function interpreter(request, notes, unfinished) {
 }
 
 const app = express();
-app.use(accede.middleware(hasLevel ? {} : { localByDefault: true }));
+app.use(accede.middleware());
 app.use("/accede", actions.handler());
 
 app.get("/health", (_request, response) => response.end());

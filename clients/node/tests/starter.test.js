@@ -29,7 +29,7 @@ test("the starter project books a room, and undoes a booking that is not paid", 
       file,
       source.replace("127.0.0.1:8081", wallet).replace("127.0.0.1:8082", booking),
     );
-    const env = { ...process.env, ACCEDE_SAFETY: "1", DATABASE_URL: connectionString };
+    const env = { ...process.env, DATABASE_URL: connectionString };
     const service = spawn(process.execPath, [file], { env, stdio: ["ignore", "pipe", "inherit"] });
     t.after(() => service.kill());
     assert.match(String(await once(service.stdout, "data")), /serves http/);

@@ -6,7 +6,7 @@ import { text } from "node:stream/consumers";
 import { setImmediate as nextTurn, setTimeout as sleep } from "node:timers/promises";
 import { inspect } from "node:util";
 
-import { instrumentPg, local, middleware, transaction, xidHeaders } from "accede";
+import { instrumentPg, local, middleware, transaction, withXid, xidHeaders } from "accede";
 import pg from "pg";
 
 export const XID = "01c4095368400000";
@@ -15,9 +15,12 @@ export const STILL_OPEN = { name: "RolledBackError", code: "REQUESTED", message:
 export const STILL_RUNNING = { ...STILL_OPEN, message: /still running/ };
 export const INSERT = "INSERT INTO customer (email) VALUES ($1)";
 export const CONFLICT = "DO $$ BEGIN RAISE serialization_failure; END $$";
-export const required = (url) => `${url}?options=-c%20accede.xid%3Drequired`;
 export const saying = (pattern) => (error) => pattern.test(inspect(error, { depth: 9 }));
-export const connectionString = required(process.env.ACCEDE_TEST_PROXY_URL);
+export const connectionString = process.env.ACCEDE_TEST_PROXY_URL;
+export const HAS_NO_XID = saying(/has no XID|outside a global transaction|requires an XID/);
+
+// So that no test depends on whether an earlier one has had an XID.
+await withXid(XID, () => {});
 
 export const directPool = (url) => new pg.Pool({ connectionString: url, allowExitOnIdle: true });
 export const direct = directPool(process.env.ACCEDE_TEST_DIRECT_URL);
@@ -195,18 +198,6 @@ export function gate() {
   return Object.assign(new Promise((resolve) => (open = resolve)), { open });
 }
 
-/** Sets `ACCEDE_CHECKS=all` until the test ends. */
-export function turnChecksOn(t) {
-  process.env.ACCEDE_CHECKS = "all";
-  t.after(() => delete process.env.ACCEDE_CHECKS);
-}
-
-/** Sets `ACCEDE_SAFETY=1` until the test ends. */
-export function turnLevelOn(t) {
-  process.env.ACCEDE_SAFETY = "1";
-  t.after(() => delete process.env.ACCEDE_SAFETY);
-}
-
 /** Resolves to the next warning that matches. */
 export async function warning(pattern) {
   for await (const [{ message }] of on(process, "warning")) {
@@ -217,10 +208,10 @@ export async function warning(pattern) {
 /**
  * Runs transactions that commit, transactions that roll back, `local` tasks and tasks without a
  * context, all at once. Each uses every one of `ways` to add a customer with a given address. Only
- * the committed and the local ones may stay, and the last ones unless an XID `isRequired`.
+ * the committed and the local ones may stay.
  */
 export async function checkXidsStayApart(ways, options = {}) {
-  const { withLocal = true, isRequired = true, database = direct } = options;
+  const { withLocal = true, database = direct } = options;
   const { list = (prefix) => emails(prefix, database) } = options;
   const prefix = randomUUID();
   const tasks = 12;
@@ -238,12 +229,11 @@ export async function checkXidsStayApart(ways, options = {}) {
     await finish();
     return written;
   };
-  const isRefusal = (error) => /outside a global transaction|requires an XID/.test(inspect(error));
-  const refused = (write) => assert.rejects(Promise.resolve(write), isRefusal);
+  const refused = (write) => assert.rejects(Promise.resolve(write), HAS_NO_XID);
   const kinds = [
     (task) => transaction("test", () => run(task)),
     (task) => rolledBack(() => run(task)).then(() => []),
-    (task) => (isRequired ? run(task, refused).then(() => []) : run(task)),
+    (task) => run(task, refused).then(() => []),
     (task) => local(() => run(task)),
   ];
   const start = (_, task) => kinds[task % (withLocal ? 4 : 3)](task);

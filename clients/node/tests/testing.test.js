@@ -10,7 +10,7 @@ import { startEnvironment } from "accede/testing";
 
 import { LIBRARIES } from "./libraries.js";
 import * as mysql from "./mysql.js";
-import { gate, locally, newPool, required, serve, turnLevelOn } from "./support.js";
+import { gate, locally, newPool, serve } from "./support.js";
 
 const { ACCEDE_TEST_DAEMON: BINARY, ACCEDE_COORDINATOR: EARLIER } = process.env;
 const urlOf = (name) => new URL(name, process.env.ACCEDE_TEST_DIRECT_URL).href;
@@ -44,9 +44,8 @@ test("an environment on MySQL finds a write that outlives the rollback", async (
 for (const mode of ["at", "held"]) {
   test(`an environment in ${mode} mode runs a service's tests`, async (t) => {
     const env = await startEnvironment({ databaseUrl: urlOf(`tested_${mode}`), mode });
-    const pool = newPool(t, { connectionString: required(env.databaseUrl) });
+    const pool = newPool(t, { connectionString: env.databaseUrl });
     t.after(() => env.stop());
-    assert.equal(process.env.ACCEDE_CHECKS, "all");
     await local(() => pool.query("CREATE TABLE kept (id serial PRIMARY KEY)"));
     await local(() => pool.query("CREATE TABLE undone (id serial PRIMARY KEY)"));
     const insert = (table) => pool.query(`INSERT INTO ${table} DEFAULT VALUES`);
@@ -117,9 +116,8 @@ for (const mode of ["at", "held"]) {
   });
 }
 
-test("an environment follows the safety level, where a URL can say local", async (t) => {
-  turnLevelOn(t);
-  const env = await startEnvironment({ databaseUrl: urlOf("tested_level") });
+test("an environment refuses an unmarked write, unless the URL says local", async (t) => {
+  const env = await startEnvironment({ databaseUrl: urlOf("tested_unmarked") });
   const url = `${env.databaseUrl}?options=-c%20accede.xid%3Dlocal`;
   const plain = newPool(t, { connectionString: env.databaseUrl });
   const runners = ["pg", "postgres.js 3", "postgres.js 4"].map((name) => LIBRARIES[name](t, 1, url));
@@ -135,7 +133,6 @@ test("an environment follows the safety level, where a URL can say local", async
 
 test("after a stop, the earlier coordinator is the default again", async () => {
   assert.equal(process.env.ACCEDE_COORDINATOR, EARLIER);
-  assert.equal(process.env.ACCEDE_CHECKS, undefined);
   assert.equal(await outcome(await transaction("test", (xid) => xid)), "committed");
 });
 

@@ -211,5 +211,6 @@ test("a lost local transaction is pending until the application has noticed", as
       }
     });
   await assert.rejects(lose(Boolean), { detail: /still open/ });
-  await lose((client) => assert.rejects(client.query("COMMIT")));
+  // The proxy has seen the loss too.
+  await assert.rejects(lose((client) => assert.rejects(client.query("COMMIT"))), { code: "BRANCH_FAILED" });
 });

@@ -84,6 +84,7 @@ export const databases: accede.KeyDatabase[] = [
   callbacks,
 ];
 await accede.transaction("keyed", () => 1, { key: undefined, request: {}, database: pool });
+export const done: number = await accede.job(() => prisma.customer.count());
 export const environment: Environment = await startEnvironment({ mode: "held" });
 
 // @ts-expect-error -- a URL is no pool

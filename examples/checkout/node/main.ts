@@ -1,5 +1,4 @@
 // A checkout that takes stock, charges a card and sends an email: all of it, or none.
-// Run it with ACCEDE_SAFETY=1.
 
 import {
   Actions,

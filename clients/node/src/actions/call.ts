@@ -1,7 +1,6 @@
 // Calls an action inside a global transaction: registers it, runs it, and reports its end.
 
 import { forbidRetry } from "../context/attempts.js";
-import { checkedRefusal } from "../context/checks.js";
 import type { Calls } from "../context/coordinator-calls.js";
 import { currentWork, inheritedScope } from "../context/current.js";
 import { ActionError, messageOf, warn } from "../context/errors.js";
@@ -90,11 +89,10 @@ export function checkNotEnclosed(scope: Scope | undefined, what: string): void {
   const beganAt = scope?.beganAt ?? performance.now();
   const works = [currentWork(), scope?.enclosingWork];
   if (!works.some((work) => work?.hasTransactionBefore(beganAt))) return;
-  const problem =
+  throw new ActionError(
     `${what} is called while a local transaction is open that began before the global one, and ` +
-    "could fail after that has committed; begin the local transaction inside the global one";
-  const refusal = checkedRefusal("older local transaction", problem);
-  if (refusal) throw new ActionError(refusal);
+      "could fail after that has committed; begin the local transaction inside the global one",
+  );
 }
 
 async function add(

@@ -70,7 +70,7 @@ export async function record(
   }
   const executor = await joinedExecutor(local);
   if (isPostgres(executor.database) && !currentScope()) {
-    // The handler has no XID to lose, so `accede.xid=required` must not refuse its writes.
+    // The handler has no XID to lose, so the proxy must not refuse its writes.
     await executor.run("SET LOCAL accede.xid = ''", []);
   }
   const values = isPostgres(executor.database) ? "(CAST($1 AS uuid), $2)" : "(?, ?)";

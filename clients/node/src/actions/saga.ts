@@ -16,7 +16,7 @@ import {
 } from "../coordinator/client.js";
 import { fromBase64, toBase64 } from "../coordinator/json.js";
 import { Refused } from "../coordinator/transport.js";
-import { scopeToJoin } from "../transactions/joining.js";
+import { admitLateBegin } from "../transactions/late-begin.js";
 import { forbidEnclosingRetries } from "../transactions/retry.js";
 import { checkNotEnclosed, checkOpen } from "./call.js";
 import { baseUrlOf, checkActionName, encode } from "./definition.js";
@@ -112,8 +112,9 @@ export async function runSagaAt(
   checkOptions("a saga", Object.keys(options), ["timeoutMs"]);
   checkName(name);
   checkDuration("timeoutMs", timeoutMs);
-  const scope = currentScope()?.isLate ? await scopeToJoin(`the saga "${name}"`) : currentScope();
-  if (scope) return runJoined(scope.calls ?? calls, scope, name, steps, timeoutMs);
+  const scope = currentScope();
+  if (scope?.isLate) await admitLateBegin(`the saga "${name}"`);
+  else if (scope) return runJoined(scope.calls ?? calls, scope, name, steps, timeoutMs);
 
   const plan = planOf(steps);
   checkNotEnclosed(undefined, `the saga "${name}"`);

@@ -2,7 +2,7 @@ import { currentScope } from "../context/current.js";
 import { decisionWait } from "../context/decision-wait.js";
 import { once, wrap } from "../context/hook.js";
 import type { Scope } from "../context/scope.js";
-import { hasNoContext } from "./fetch.js";
+import { mayHaveLostXid } from "./fetch.js";
 import { CONTEXT_HEADER, isSafeMethod } from "./headers.js";
 import {
   admitWrite,
@@ -10,6 +10,7 @@ import {
   type HeaderMap,
   nameOfRequest,
   OutgoingCall,
+  strictnessOf,
 } from "./outgoing.js";
 
 // The parts of axios that are used here, so that it is not a dependency.
@@ -49,13 +50,13 @@ const WITHOUT_CONTEXT: Interceptor = {
  */
 export function instrumentAxios<T extends Axios>(axios: T, options: ClientOptions = {}): T {
   once(axios.interceptors, () => {
-    const isStrict = options.strict !== false;
+    const isStrict = strictnessOf(options);
     // Axios lists a request's interceptors and then its response's, with nothing in between.
     let call: OutgoingCall | undefined;
     prepend(axios.interceptors.request, (scope) => {
       call = scope && new OutgoingCall(scope, "a request of axios", options);
       if (scope && call) return joinRequest(axios, scope, call, isStrict);
-      return isStrict && hasNoContext() ? WITHOUT_CONTEXT : undefined;
+      return isStrict && mayHaveLostXid() ? WITHOUT_CONTEXT : undefined;
     });
     prepend(axios.interceptors.response, (scope) => scope && call && judge(axios, call));
   });

@@ -1,6 +1,6 @@
 import type { IncomingMessage, ServerResponse } from "node:http";
 
-import { currentScope } from "../context/current.js";
+import { type Context, currentContext, currentScope, isOrdinary, runIn } from "../context/current.js";
 import { once, wrap } from "../context/hook.js";
 
 interface Router {
@@ -30,9 +30,10 @@ export function watchExpressHandlers(
   once(prototype, () => {
     const original = prototype[name];
     wrap(prototype, name, (self, args, proceed) => {
-      const scope = currentScope();
+      const [context, scope] = [currentContext(), currentScope()];
+      const [request, response, next] = args as [unknown, ServerResponse, Method];
+      if (isOrdinary(context)) return proceed(request, response, restoring(context, next));
       if (!scope) return proceed(...args);
-      const [request, response, next] = args as [unknown, ServerResponse, (error: unknown) => void];
       const { handle } = self;
       const value: Method = (...given) => track(response, () => handle(...given));
       // Express skips error handlers here, and knows them by their four parameters.
@@ -46,4 +47,9 @@ export function watchExpressHandlers(
       });
     });
   });
+}
+
+/** Middleware may call `next` from a callback that has no context, as that of a session store. */
+function restoring(context: Context, next: Method): Method {
+  return (...args) => runIn(currentContext() ?? context, () => next(...args));
 }

@@ -1,5 +1,6 @@
 import type { IncomingMessage, ServerResponse } from "node:http";
 
+import { type Context, currentContext, isOrdinary, runIn } from "../context/current.js";
 import { wrap } from "../context/hook.js";
 import type { MiddlewareOptions } from "./incoming.js";
 import { middleware, watchHandler } from "./middleware.js";
@@ -17,6 +18,9 @@ interface Hooks {
   addHook(name: "onRoute", hook: (route: { handler: unknown }) => void): unknown;
 }
 
+/** The context of each socket's latest request, if that is ordinary. */
+const socketContexts = new WeakMap<object, Context>();
+
 /** {@link middleware} for Fastify. Await `app.register(fastifyPlugin)` before the routes. */
 export function fastifyPlugin(
   app: { addHook: unknown },
@@ -26,7 +30,10 @@ export function fastifyPlugin(
   const hooks = app as Hooks;
   const join = middleware(options);
   hooks.addHook("onRequest", (request, reply, next) => {
-    join(request.raw, reply.raw, next);
+    join(request.raw, reply.raw, () => {
+      bindTimeout(request.raw);
+      next();
+    });
   });
   // Fastify only logs an error that comes after the reply.
   hooks.addHook("onRoute", (route) => {
@@ -35,6 +42,19 @@ export function fastifyPlugin(
     );
   });
   done();
+}
+
+/** Fastify calls `onTimeout` hooks from an event of the socket, which outlives its requests. */
+function bindTimeout({ socket, httpVersionMajor }: IncomingMessage): void {
+  // HTTP/2 forbids this, and its requests share the socket.
+  if (httpVersionMajor !== 1) return;
+  if (!socketContexts.has(socket)) {
+    wrap(socket, "emit", (_, args, emit) =>
+      args[0] === "timeout" ? runIn(socketContexts.get(socket), () => emit(...args)) : emit(...args),
+    );
+  }
+  const context = currentContext();
+  socketContexts.set(socket, isOrdinary(context) ? context : undefined);
 }
 
 // Without this, Fastify would apply the hooks only to routes that the plugin itself adds.

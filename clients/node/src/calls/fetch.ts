@@ -1,8 +1,14 @@
-import { hasSafetyLevel } from "../context/checks.js";
 import { currentPlace, currentScope } from "../context/current.js";
 import { decisionWait } from "../context/decision-wait.js";
+import { processState } from "../context/process-state.js";
 import { CONTEXT_HEADER, isSafeMethod, writeHeaders } from "./headers.js";
-import { admitWrite, type ClientOptions, nameOfRequest, OutgoingCall } from "./outgoing.js";
+import {
+  admitWrite,
+  type ClientOptions,
+  nameOfRequest,
+  OutgoingCall,
+  strictnessOf,
+} from "./outgoing.js";
 
 /** Returns the headers that make a request part of the running transaction; none outside one. */
 export function xidHeaders(): Record<string, string> {
@@ -11,14 +17,14 @@ export function xidHeaders(): Record<string, string> {
 }
 
 /** Whether the running task may have lost an XID. A strict client tells its callee so. */
-export function hasNoContext(): boolean {
-  return currentPlace() === undefined;
+export function mayHaveLostXid(): boolean {
+  const place = currentPlace();
+  return place === undefined ? processState.mayHaveLostXid : place === "unmarked";
 }
 
 /**
- * Returns a `fetch` whose requests are part of the running transaction. With `strict`, which
- * `ACCEDE_SAFETY=1` implies, a status of 400 or more, or a request that fails, makes the transaction
- * roll back.
+ * Returns a `fetch` whose requests are part of the running transaction. Unless `strict` is false, a
+ * status of 400 or more, or a request that fails, makes the transaction roll back.
  */
 export function instrumentFetch(options?: ClientOptions): typeof fetch;
 export function instrumentFetch(send?: typeof fetch, options?: ClientOptions): typeof fetch;
@@ -28,8 +34,8 @@ export function instrumentFetch(
 ): typeof fetch {
   const send = typeof first === "function" ? first : fetch;
   const options = (typeof first === "object" ? first : second) ?? {};
+  const strict = strictnessOf(options);
   return async (input, init) => {
-    const strict = options.strict ?? hasSafetyLevel();
     const request = input as Partial<Request & URL>;
     if (currentScope()?.isLate) {
       const signal = init?.signal ?? request.signal;
@@ -37,7 +43,7 @@ export function instrumentFetch(
       signal?.throwIfAborted();
     }
     const scope = currentScope();
-    if (!scope && !(strict && hasNoContext())) return send(input, init);
+    if (!scope && !(strict && mayHaveLostXid())) return send(input, init);
     // As in fetch itself, the headers of `init` replace those of a Request.
     const headers = new Headers(init?.headers ?? request.headers);
     if (!scope) {
@@ -49,7 +55,7 @@ export function instrumentFetch(
     const method = init?.method ?? request.method;
     const name = nameOfRequest(method, address);
     if (!isSafeMethod(method)) admitWrite(scope, headers, name, strict);
-    const call = new OutgoingCall(scope, name, { ...options, strict });
+    const call = new OutgoingCall(scope, name, options);
     call.setHeaders(headers, headers.delete.bind(headers), !isSafeMethod(method));
     try {
       const response = await send(input, { ...init, headers });

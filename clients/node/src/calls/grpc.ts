@@ -1,11 +1,19 @@
 // Interceptors for @grpc/grpc-js.
 
-import { bound, currentContext, currentScope, isOrdinary, runIn } from "../context/current.js";
+import {
+  bound,
+  currentContext,
+  currentScope,
+  isOrdinary,
+  isOutside,
+  runIn,
+} from "../context/current.js";
 import { decisionWait } from "../context/decision-wait.js";
 import { messageOf } from "../context/errors.js";
 import { wrap } from "../context/hook.js";
+import { processState } from "../context/process-state.js";
 import type { Scope } from "../context/scope.js";
-import { hasNoContext } from "./fetch.js";
+import { mayHaveLostXid } from "./fetch.js";
 import { delayedCall } from "./grpc-delay.js";
 import {
   CALL_HEADER,
@@ -15,9 +23,22 @@ import {
   TRANSACTION_HEADERS,
   WRITTEN_HEADER,
 } from "./headers.js";
-import { contextOf, type MiddlewareOptions, type RequestContext, XidMissing } from "./incoming.js";
+import {
+  ABANDONED_MS,
+  contextOf,
+  isFromTransaction,
+  type MiddlewareOptions,
+  type RequestContext,
+  XidMissing,
+} from "./incoming.js";
 import { type Ending, JoinedRequest } from "./joined-request.js";
-import { admitWrite, type ClientOptions, OutgoingCall, refuseLateCall } from "./outgoing.js";
+import {
+  admitWrite,
+  type ClientOptions,
+  OutgoingCall,
+  refuseLateCall,
+  strictnessOf,
+} from "./outgoing.js";
 
 const OK = 0;
 const INVALID_ARGUMENT = 3;
@@ -75,6 +96,7 @@ export type GrpcServerInterceptor = (method: Method, call: object) => never;
  * unless the options say otherwise, and `allow` takes gRPC's status codes.
  */
 export function grpcClientInterceptor(options: ClientOptions = {}): GrpcClientInterceptor {
+  const isStrict = strictnessOf(options);
   const intercept: GrpcClientInterceptor = (callOptions, nextCall) => {
     const wait = decisionWait();
     if (wait) {
@@ -82,8 +104,7 @@ export function grpcClientInterceptor(options: ClientOptions = {}): GrpcClientIn
       return delayedCall(wait, () => intercept(callOptions, nextCall), deadline) as never;
     }
     const [context, scope] = [currentContext(), currentScope()];
-    const isStrict = options.strict !== false;
-    const isLost = isStrict && hasNoContext();
+    const isLost = isStrict && mayHaveLostXid();
     const call = nextCall(callOptions);
     wrap(call, "start", (_, args, start) => {
       const metadata = (args[0] as Metadata).clone();
@@ -157,7 +178,8 @@ export function grpcServerInterceptor(options: MiddlewareOptions = {}): GrpcServ
 
 function joinCall(call: ServerCall, method: Method, options: MiddlewareOptions): ServerCall {
   const isSafe = /^\/grpc\.(health|reflection)\./.test(method.path);
-  let context: RequestContext;
+  let context: RequestContext | undefined;
+  let endSuspicion: (() => void) | undefined;
   let received: Metadata;
   let joined: JoinedRequest | undefined;
   let hasSentHead = false;
@@ -178,6 +200,8 @@ function joinCall(call: ServerCall, method: Method, options: MiddlewareOptions):
   };
   const sendStatus = (status: Status): void => {
     if (isOrdinary(context)) context.reads = "wait";
+    endSuspicion?.();
+    endSuspicion = undefined;
     if (!joined) {
       call.sendStatus(status);
       return;
@@ -208,7 +232,10 @@ function joinCall(call: ServerCall, method: Method, options: MiddlewareOptions):
             call.sendStatus({ code, details: messageOf(error) });
             return;
           }
-          if (context && !isOrdinary(context)) {
+          if (isOutside(context)) {
+            if (!isSafe && isFromTransaction(headersOf(received)))
+              endSuspicion = processState.noteSuspectRequest();
+          } else if (!isOrdinary(context)) {
             if (isJoinedAlready(context)) context = currentScope();
             else joined = new JoinedRequest(context, `the gRPC call ${method.path}`);
           }
@@ -227,7 +254,8 @@ function joinCall(call: ServerCall, method: Method, options: MiddlewareOptions):
         onCancel(value) {
           isCanceled = true;
           if (isOrdinary(context)) context.reads = "wait";
-          else context?.end();
+          else if (!isOutside(context)) context?.end();
+          if (endSuspicion) setTimeout(endSuspicion, ABANDONED_MS).unref();
           // A caller may stop reading a stream, and the library also reports a normal end here.
           if (!hasSentStatus && !(hasSentHead && method.responseStream)) void joined?.abort();
           forward("onCancel")(value);

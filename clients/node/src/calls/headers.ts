@@ -19,7 +19,7 @@ export const ROLLBACK_ONLY_HEADER = "x-accede-rollback-only";
 export const RETRYABLE_HEADER = "x-accede-retryable";
 /** Has the value `none` if the caller may have lost its XID, so `localByDefault` does not apply. */
 export const CONTEXT_HEADER = "x-accede-context";
-const SEATA_HEADER = "tx_xid";
+export const SEATA_HEADER = "tx_xid";
 /** The time left before the transaction times out. */
 const DEADLINE_HEADER = "x-accede-deadline-ms";
 const MAX_DEADLINE_MS = 2 ** 32 - 1;

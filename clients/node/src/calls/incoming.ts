@@ -2,11 +2,21 @@
 
 import type { IncomingHttpHeaders } from "node:http";
 
-import { hasSafetyLevel } from "../context/checks.js";
-import type { OrdinaryRequest } from "../context/current.js";
+import { type OrdinaryRequest, type Outside, UNMARKED } from "../context/current.js";
 import { PendingWork } from "../context/pending-work.js";
+import { processState } from "../context/process-state.js";
 import type { Scope } from "../context/scope.js";
-import { CONTEXT_HEADER, isActionPath, isCallback, readHeaders, XID_HEADER } from "./headers.js";
+import {
+  CONTEXT_HEADER,
+  isActionPath,
+  isCallback,
+  readHeaders,
+  SEATA_HEADER,
+  XID_HEADER,
+} from "./headers.js";
+
+/** How long a handler that never responds is taken to go on after its caller has left. */
+export const ABANDONED_MS = 30_000;
 
 export interface MiddlewareOptions {
   /**
@@ -14,11 +24,11 @@ export interface MiddlewareOptions {
    * and reflection services, and the callbacks of actions.
    */
   strict?: boolean;
-  /** Run requests without an XID inside `local`, where they can write. On with `ACCEDE_SAFETY=1`. */
+  /** Run requests without an XID inside `local`, where they can write. Defaults to true. */
   localByDefault?: boolean;
 }
 
-export type RequestContext = Scope | OrdinaryRequest | undefined;
+export type RequestContext = Scope | OrdinaryRequest | Outside;
 
 /** A strict server has received a request without an XID. */
 export class XidMissing extends Error {}
@@ -27,20 +37,30 @@ export class XidMissing extends Error {}
 export function contextOf(
   headers: IncomingHttpHeaders,
   isSafe: boolean,
-  { strict, localByDefault = hasSafetyLevel() }: MiddlewareOptions,
+  { strict, localByDefault = true }: MiddlewareOptions,
   url = "",
 ): RequestContext {
+  processState.noteServing();
   const scope = readHeaders(headers);
   if (scope) return scope;
   if (!strict || isSafe) {
-    const isLocal = localByDefault && !headers[CONTEXT_HEADER]?.includes("none");
-    if (!isLocal) return undefined;
-    return { ordinaryWork: new PendingWork(() => undefined), reads: isSafe ? "nowait" : "wait" };
+    const isLocal = localByDefault && !isFromTransaction(headers);
+    return isLocal ? newOrdinaryRequest(isSafe) : UNMARKED;
   }
   // Not inside `local`, so a request that only poses as a callback still cannot write.
-  if (isCallback(headers) && isActionPath(url)) return undefined;
+  if (isCallback(headers) && isActionPath(url)) return UNMARKED;
   throw new XidMissing(
     `this service requires a transaction, and the request has no header ${XID_HEADER}; nothing ` +
       "was done. Make the call inside a transaction, with a client that sends the header",
   );
+}
+
+/** Whether the caller is in a transaction, or may have lost its XID. */
+export function isFromTransaction(headers: IncomingHttpHeaders): boolean {
+  const has = (name: string): boolean => Boolean(headers[name]?.length);
+  return has(XID_HEADER) || has(SEATA_HEADER) || Boolean(headers[CONTEXT_HEADER]?.includes("none"));
+}
+
+export function newOrdinaryRequest(isSafe: boolean): OrdinaryRequest {
+  return { ordinaryWork: new PendingWork(() => undefined), reads: isSafe ? "nowait" : "wait" };
 }

@@ -1,4 +1,3 @@
-import { checkedRefusal } from "../context/checks.js";
 import { messageOf, warn } from "../context/errors.js";
 import { Outcome } from "../context/outcome.js";
 import type { Scope } from "../context/scope.js";
@@ -122,8 +121,7 @@ export class JoinedRequest {
       const problem = `${this.name} wrote, and then responded with ${String(status)}${this.#hint}`;
       const advice = `${problem}. A caller may allow that status, so check before you write`;
       const isDoomed = ending === "failure" || scope.rollbackReason !== undefined;
-      const refusal = isDoomed ? problem : checkedRefusal("error after a write", advice);
-      if (refusal) replacesResponse = !(await this.#rollBack(refusal));
+      replacesResponse = !(await this.#rollBack(isDoomed ? problem : advice));
     }
     if (!isStream) this.end();
     const reason = scope.rollbackReason;

@@ -1,11 +1,17 @@
 import type { IncomingMessage, ServerResponse } from "node:http";
 
-import { bound, isOrdinary } from "../context/current.js";
+import { bound, isOrdinary, isOutside } from "../context/current.js";
 import { messageOf } from "../context/errors.js";
+import { noteMiddleware, ordinaryContextOf, suspect } from "./arrival.js";
 import { BufferedResponse } from "./buffered-response.js";
 import { watchExpressHandlers } from "./express.js";
 import { CALL_HEADER, isSafeMethod, onwardCallId } from "./headers.js";
-import { contextOf, type MiddlewareOptions, type RequestContext } from "./incoming.js";
+import {
+  contextOf,
+  isFromTransaction,
+  type MiddlewareOptions,
+  type RequestContext,
+} from "./incoming.js";
 import { JoinedRequest } from "./joined-request.js";
 import { nameOfRequest } from "./outgoing.js";
 
@@ -32,6 +38,7 @@ export type Middleware = (
 export function middleware(options: MiddlewareOptions = {}): Middleware {
   // Express would otherwise leave every request unanswered.
   if ("headers" in options) throw new TypeError("write app.use(middleware()), with parentheses");
+  noteMiddleware(options.localByDefault ?? true);
   return (request, response: Response, next) => {
     // Express and Fastify may have changed `url`.
     const url = (request as { originalUrl?: string }).originalUrl ?? request.url ?? "";
@@ -45,20 +52,17 @@ export function middleware(options: MiddlewareOptions = {}): Middleware {
       response.end(messageOf(error));
       return;
     }
-    if (isOrdinary(context)) {
-      const ordinary = context;
-      response.once("close", () => {
-        ordinary.reads = "wait";
-      });
-    } else if (context) {
-      if (!response[BUFFERED]) {
-        const joined = new JoinedRequest(context, nameOfRequest(request.method, url));
-        response[BUFFERED] = { context, held: new BufferedResponse(response, joined), joined };
-        if (context.callId !== undefined) replaceCallId(request, onwardCallId(context.callId));
-        if (!isSafe) starting = joined.start(joined.name);
-      }
-      watchExpressHandlers(request, reportError, track);
+    if (isOrdinary(context)) context = ordinaryContextOf(request, response);
+    else if (isOutside(context)) {
+      // Also here, because the arrival of a request of HTTP/2 is not seen.
+      if (isFromTransaction(request.headers)) suspect(request, response);
+    } else if (!response[BUFFERED]) {
+      const joined = new JoinedRequest(context, nameOfRequest(request.method, url));
+      response[BUFFERED] = { context, held: new BufferedResponse(response, joined), joined };
+      if (context.callId !== undefined) replaceCallId(request, onwardCallId(context.callId));
+      if (!isSafe) starting = joined.start(joined.name);
     }
+    watchExpressHandlers(request, reportError, track);
     // Events come from the socket, whose context is not this request's. Body and upload parsers
     // call the next handler from such an event.
     request.emit = bound(context, request.emit.bind(request));

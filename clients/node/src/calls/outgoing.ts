@@ -1,10 +1,10 @@
 import { randomBytes } from "node:crypto";
 import { finished } from "node:stream";
 
-import { forbidRetry, noteLenientCall } from "../context/attempts.js";
-import { checkedRefusal, hasSafetyLevel } from "../context/checks.js";
+import { forbidRetry } from "../context/attempts.js";
 import { AccedeError, messageOf } from "../context/errors.js";
 import type { Scope } from "../context/scope.js";
+import { noteOptOut } from "../coordinator/process-header.js";
 import {
   CALL_HEADER,
   type HeaderReader,
@@ -29,8 +29,8 @@ export interface HeaderMap {
 
 export interface ClientOptions {
   /**
-   * Roll the transaction back after a failed call, even if the application catches the error. It is
-   * the default, except for `fetch` without `ACCEDE_SAFETY=1`.
+   * Roll the transaction back after a failed call, even if the application catches the error.
+   * Defaults to true. `accede status --safety` lists a process that passes false.
    */
   strict?: boolean;
   /** The error statuses that are not failures, such as 404. */
@@ -52,12 +52,12 @@ export class OutgoingCall {
   /** The method and the address, for messages. */
   name: string;
 
-  constructor(scope: Scope, name: string, { strict = true, allow = [] }: ClientOptions) {
+  constructor(scope: Scope, name: string, { strict, allow = [] }: ClientOptions) {
     this.#scope = scope;
     this.#allow = allow;
     this.name = name;
-    this.#isStrict = strict;
-    this.#endTask = strict ? scope.work.start(name) : undefined;
+    this.#isStrict = strict !== false;
+    this.#endTask = this.#isStrict ? scope.work.start(name) : undefined;
   }
 
   /** Replaces whatever transaction and call the headers name. */
@@ -66,7 +66,7 @@ export class OutgoingCall {
     const given = String(headers.get(CALL_HEADER));
     for (const name of TRANSACTION_HEADERS) remove(name);
     for (const [name, value] of Object.entries(writeHeaders(scope))) headers.set(name, value);
-    if (!mayWrite || !hasSafetyLevel()) return;
+    if (!mayWrite) return;
     this.#ownsId = !scope.openCallIds.has(given);
     this.#id = this.#ownsId ? randomBytes(8).toString("hex") : given;
     scope.openCallIds.add(this.#id);
@@ -92,9 +92,8 @@ export class OutgoingCall {
     else if (valuesOf(header(ROLLBACK_ONLY_HEADER)).length > 0)
       scope.requestRollback(`${reason}, and must roll back`);
     else if (isChecked && written.includes("1")) {
-      const problem = `${reason}, which is allowed, after a write; make it check before it writes`;
-      const refusal = checkedRefusal("allowed error after a write", problem);
-      if (refusal) scope.requestRollback(refusal);
+      const remedy = "make it check before it writes";
+      scope.requestRollback(`${reason}, which is allowed, after a write; ${remedy}`);
     }
     this.#end();
   }
@@ -103,9 +102,8 @@ export class OutgoingCall {
   checkJoined(status: number, header: HeaderReader): void {
     if (!this.#isStrict || REDIRECTS.has(status)) return;
     const missing = this.#missingConfirmation(header);
-    const problem = missing && `the response to ${this.name} does not confirm ${missing}`;
-    const refusal = problem && checkedRefusal("unconfirmed call", problem);
-    if (!refusal) return;
+    if (!missing) return;
+    const refusal = `the response to ${this.name} does not confirm ${missing}`;
     this.#scope.requestRollback(refusal);
     throw new AccedeError(refusal);
   }
@@ -161,11 +159,16 @@ export class OutgoingCall {
   }
 }
 
+/** Takes the options of a new client, and returns whether it is strict. */
+export function strictnessOf({ strict }: ClientOptions): boolean {
+  if (strict === false) noteOptOut("strict: false");
+  return strict !== false;
+}
+
 /** Precedes a call that may write. */
 export function admitWrite(scope: Scope, request: object, name: string, isStrict: boolean): void {
-  if (!isStrict) noteLenientCall(name);
-  else if (scope.isFinished) throw refuseLateCall(scope, name);
-  else forbidRetry(name);
+  if (isStrict && scope.isFinished) throw refuseLateCall(scope, name);
+  forbidRetry(name);
   scope.writingCalls.add(request);
   scope.noteProgress();
 }

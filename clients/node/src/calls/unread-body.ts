@@ -3,7 +3,6 @@
 
 import { setTimeout as sleep } from "node:timers/promises";
 
-import { checksAreOn } from "../context/checks.js";
 import { type HeaderReader, isEventStream, MAX_BUFFERED_BYTES } from "./headers.js";
 
 /** A short body has been sent with its head, so this only allows for the network. */
@@ -24,8 +23,8 @@ export async function isStillStreaming(body: Body, header: HeaderReader): Promis
     return false;
   if (length > MAX_BUFFERED_BYTES || body.isRead() || isEventStream(header("content-type")))
     return true;
-  // Only reading can tell. That replaces the application's stream, which a warning is not worth.
-  return checksAreOn() && !(await isShort(body).catch(() => false));
+  // Only reading can tell.
+  return !(await isShort(body).catch(() => false));
 }
 
 async function isShort(body: Body): Promise<boolean> {

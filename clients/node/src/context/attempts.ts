@@ -1,6 +1,5 @@
 // Records what an attempt of `retry` has done that must not be repeated.
 
-import { blameChecks, checkedRefusal, checksAreOn, hasSafetyLevel } from "./checks.js";
 import { currentAttempt, currentScope } from "./current.js";
 import { warn } from "./errors.js";
 import type { Attempt } from "./scope.js";
@@ -14,7 +13,7 @@ export function forbidRetry(what: string): void {
 
 /** Takes the attempt, because a commit is reported from the connection's context. */
 export function noteCommittedWrite(attempt: Attempt | undefined): void {
-  if (attempt && hasSafetyLevel()) forbidRepeat(attempt, "a write that has committed");
+  forbidRepeat(attempt, "a write that has committed");
 }
 
 function forbidRepeat(innermost: Attempt | undefined, what: string): void {
@@ -25,21 +24,8 @@ function forbidRepeat(innermost: Attempt | undefined, what: string): void {
   }
 }
 
-/** Precedes a call that may write, through a client that is not strict. */
-export function noteLenientCall(what: string): void {
-  for (let attempt = currentAttempt(); attempt; attempt = attempt.outer) attempt.lenientCall = what;
-  if (checksAreOn()) forbidRetry(what);
-}
-
-export function unrepeatableOf({ unrepeatable, lenientCall }: Attempt): string | undefined {
-  if (unrepeatable !== undefined || lenientCall === undefined) return unrepeatable;
-  const problem = `retry repeats ${lenientCall}, which may then write twice; move that out of retry`;
-  return checkedRefusal("repeated lenient call", problem) ? lenientCall : undefined;
-}
-
-export function refuseRepeat({ scope, lenientCall }: Attempt, what: string): void {
-  const problem = `retry cannot repeat ${what}; move that out of retry`;
-  const reason = what === lenientCall ? blameChecks(problem) : problem;
+export function refuseRepeat({ scope }: Attempt, what: string): void {
+  const reason = `retry cannot repeat ${what}; move that out of retry`;
   scope.requestRollback(reason);
   warn(`transaction ${scope.xid} rolls back after a conflict, because ${reason}`);
 }

@@ -10,11 +10,11 @@ export interface OrdinaryRequest {
   reads: Reads;
 }
 
-/** The work of `local` or `withoutXid`. */
-interface Outside {
-  readonly place: "local" | "suspended";
+/** Work outside any global transaction, other than an ordinary request. */
+export interface Outside {
+  readonly place: Exclude<Place, Scope | undefined>;
   /** The transaction that it has stepped out of. */
-  readonly enclosing: Pick<Scope, "mayAwaitTasks"> | undefined;
+  readonly enclosing: Pick<Scope, "isLate"> | undefined;
 }
 
 /** A value of `accede.reads`: whether reads wait for the undecided writers of their rows. */
@@ -29,11 +29,21 @@ export interface EnclosingLock {
   readonly signal: AbortSignal;
 }
 
-/** Where a task runs: in a global transaction, inside `local` or `withoutXid`, or nowhere. */
-export type Place = Scope | "local" | "suspended" | undefined;
+/**
+ * Where a task runs: in a global transaction, in one of the following, or nowhere.
+ *
+ * - `local` is inside `local`.
+ * - `implied` is a job or an ordinary request. It is like `local`, except on a connection that goes
+ *   to the database itself, where it is as if this package were absent.
+ * - `suspended` is inside `withoutXid`.
+ * - `unmarked` is a request that must not write, as when its caller has lost an XID.
+ */
+export type Place = Scope | "local" | "implied" | "suspended" | "unmarked" | undefined;
 
 /** What a task passes on to the tasks and callbacks that it starts. */
 export type Context = Scope | Outside | OrdinaryRequest | Attempt | undefined;
+
+export const UNMARKED: Outside = { place: "unmarked", enclosing: undefined };
 
 // A bundler can load this module twice. With a storage each, the copy that hooks the pool would not
 // see the XID that the other one has set.
@@ -65,7 +75,7 @@ export function currentContext(): Context {
 
 export function currentPlace(): Place {
   const context = currentContext();
-  if (isOrdinary(context)) return "local";
+  if (isOrdinary(context)) return "implied";
   if (isOutside(context)) return context.place;
   const scope = inheritedScope();
   return scope?.late.isOrdinary ? "local" : scope;
@@ -80,10 +90,10 @@ export function inheritedScope(): Scope | undefined {
 
 /** Inside a transaction, `local` would wait for its own XID. */
 export function currentReads(): Reads {
-  if (currentPlace() !== "local") return "wait";
   const context = currentContext();
   if (isOrdinary(context)) return context.reads;
-  return enclosingTransaction()?.mayAwaitTasks ? "nowait" : "wait";
+  if (currentPlace() !== "local") return "wait";
+  return enclosingTransaction()?.isLate === false ? "nowait" : "wait";
 }
 
 function enclosingTransaction(): Outside["enclosing"] {
@@ -111,7 +121,7 @@ export function isOrdinary(context: Context): context is OrdinaryRequest {
   return typeof context === "object" && "ordinaryWork" in context;
 }
 
-function isOutside(context: Context): context is Outside {
+export function isOutside(context: Context): context is Outside {
   return typeof context === "object" && "place" in context;
 }
 
@@ -151,20 +161,28 @@ export function currentXid(): string | undefined {
 }
 
 /**
- * Runs `work`, and everything that it starts, outside any global transaction. Its writes pass
- * `accede.xid=required`, and their commit waits for rows that are undecided.
+ * Runs `work`, and everything that it starts, outside any global transaction. Its writes
+ * survive a rollback, and their commit waits for rows that are undecided.
  */
 export function local<T>(work: () => T): Promise<Awaited<T>> {
   return awaitIn({ place: "local", enclosing: enclosingTransaction() }, work);
 }
 
+/**
+ * Marks work that no request has started, such as that of a timer, a queue or a WebSocket. It runs
+ * as in {@link local}, unless it has a context already. So inside a transaction, it joins that.
+ */
+export function job<T>(work: () => T): Promise<Awaited<T>> {
+  return awaitIn(currentContext() ?? { place: "implied", enclosing: undefined }, work);
+}
+
 /** For an action's run. As a saga's step, it arrives outside the transaction that waits for it. */
 export function localBeforeDecision<T>(work: () => T): Promise<Awaited<T>> {
-  const enclosing = enclosingTransaction() ?? { mayAwaitTasks: true };
+  const enclosing = enclosingTransaction() ?? { isLate: false };
   return awaitIn({ place: "local", enclosing }, work);
 }
 
-/** Runs `work` as if it had lost its XID, so `accede.xid=required` refuses its writes. */
+/** Runs `work` as if it had lost its XID, so the proxy refuses its writes. */
 export function withoutXid<T>(work: () => T): Promise<Awaited<T>> {
   return awaitIn({ place: "suspended", enclosing: enclosingTransaction() }, work);
 }

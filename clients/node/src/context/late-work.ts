@@ -1,6 +1,5 @@
 // Tasks that outlive their request, their `transaction` or their `withXid`.
 
-import { blameChecks } from "./checks.js";
 import type { Calls, DecisionSource } from "./coordinator-calls.js";
 import { messageOf, warn, warnOnce } from "./errors.js";
 import { Outcome, UNDO_WAIT_MS } from "./outcome.js";
@@ -16,7 +15,7 @@ const ONE_TRY = { forMs: 0, blocksMs: 2000 };
  * `local`. After a rollback, or if the outcome cannot be learned, they can only read.
  *
  * The tasks of a request or a `transaction` wait for the decision. Those of `withXid` only ask,
- * because the decision may be waiting for them. Until it is made, they belong to the transaction.
+ * because the decision may be waiting for them. Until it is made, they cannot write.
  */
 export class LateWork {
   readonly #scope: Scope;
@@ -75,8 +74,7 @@ export class LateWork {
     let reason = this.#refusalReason;
     if (!isLate) reason = "its response is already streaming; do that first, or in afterCommit";
     else if (!this.#mayWrite) reason = "that transaction returned it as a stream; consume it inside";
-    else if (origin === "withXid" && isUndecided)
-      reason = blameChecks("its withXid has ended; await it there");
+    else if (origin === "withXid" && isUndecided) reason = "its withXid has ended; await it there";
     const text =
       `a task that outlived transaction ${xid} tried to ${attempt}, ` +
       `which was refused because ${reason}`;

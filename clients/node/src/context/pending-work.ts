@@ -1,7 +1,6 @@
 import { AsyncLocalStorage } from "node:async_hooks";
 import { setImmediate as nextTurn } from "node:timers/promises";
 
-import { checkedRefusal } from "./checks.js";
 import { messageOf } from "./errors.js";
 
 /**
@@ -204,28 +203,23 @@ export class PendingWork {
     return task && `${task.what} was still running; await it`;
   }
 
-  /** One that awaits the response may be right, or may have half of its writes ahead of it. */
+  /** Even an inner transaction that awaits the response may have half of its writes ahead of it. */
   #unawaitedInner(): string | undefined {
-    for (const { what, kind, role } of this.#tasks) {
-      if (kind !== "inner") continue;
-      const problem =
-        `${what} was still running after the response, so only a part of it might commit; ` +
-        "await it, and respond afterwards";
-      if (!role) return problem;
-      const refusal = checkedRefusal("inner transaction awaits the response", problem);
-      if (refusal) return refusal;
-    }
-    return undefined;
+    const task = [...this.#tasks].find(({ kind }) => kind === "inner");
+    return (
+      task &&
+      `${task.what} was still running after the response, so only a part of it might commit; ` +
+        "await it, and respond afterwards"
+    );
   }
 
   async #unreadStream(): Promise<string | undefined> {
     for (const body of this.#bodies) {
       if (!(await body.isStillStreaming())) continue;
-      const problem =
+      return (
         `the response to ${body.call} was still streaming, so the called service could yet fail; ` +
-        "read the body to its end inside the transaction";
-      const refusal = checkedRefusal("unread stream", problem);
-      if (refusal) return refusal;
+        "read the body to its end inside the transaction"
+      );
     }
     return undefined;
   }

@@ -1,4 +1,3 @@
-import { checkedRefusal } from "./checks.js";
 import type { Calls, DecisionSource } from "./coordinator-calls.js";
 import { messageOf, warn } from "./errors.js";
 import { LateWork } from "./late-work.js";
@@ -13,8 +12,6 @@ export interface Attempt {
   isRepeated?: boolean;
   /** What it has done that a failed local transaction does not take back. */
   unrepeatable?: string;
-  /** A call that may write, through a client that is not strict. */
-  lenientCall?: string;
 }
 
 /** What `afterCommit` or `afterRollback` has registered. */
@@ -36,11 +33,6 @@ export class Scope {
   readonly beganAt: number = performance.now();
   /** The work of the request in which `transaction` began it, where that is known. */
   enclosingWork: PendingWork | undefined;
-  /**
-   * What its `withXid` has left it open for. A synchronous function, as in `withXid(xid, next)`, has
-   * only started the work. After an asynchronous one, the tasks that remain have leaked.
-   */
-  leftOpenFor: "callbacks" | "leaked tasks" | undefined;
   /** The message of a conflict after which nothing has committed or was repeated. */
   conflict: string | undefined;
   /**
@@ -88,19 +80,9 @@ export class Scope {
     return this.work.isClosed;
   }
 
-  /** Whether only leaked tasks can still be in it. */
-  get isOver(): boolean {
-    return this.leftOpenFor === "leaked tasks" || (this.isFinished && !this.isResponding);
-  }
-
-  /** Whether its tasks are {@link LateWork}. */
+  /** Whether its tasks are {@link LateWork}, on which the decision no longer depends. */
   get isLate(): boolean {
-    return this.isOver || this.leftOpenFor !== undefined;
-  }
-
-  /** Whether the decision may depend on its tasks, so that their reads must not wait for it. */
-  get mayAwaitTasks(): boolean {
-    return !this.isOver || (!this.isFinished && this.late.outcome === "active");
+    return this.isFinished && !this.isResponding;
   }
 
   /** Whether it may have added something to the transaction that a commit would keep. */
@@ -140,11 +122,10 @@ export class Scope {
   /** For its successful end. The proxy lets a conflict pass, because it expects a retry. */
   checkConflict(): void {
     if (this.conflict === undefined || this.#rollbackReason !== undefined) return;
-    const problem =
+    this.markRollbackOnly(
       `a local transaction met a conflict (${this.conflict}) and was not repeated, so its work ` +
-      "is missing; put it inside retry, or let the error through";
-    const refusal = checkedRefusal("caught conflict", problem);
-    if (refusal) this.markRollbackOnly(refusal);
+        "is missing; put it inside retry, or let the error through",
+    );
   }
 
   markRollbackOnly(reason: string): void {

@@ -7,7 +7,6 @@ import { join } from "node:path";
 import { createInterface } from "node:readline";
 
 import { AccedeError, messageOf } from "../context/errors.js";
-import { variable } from "./settings.js";
 import { parseObject } from "./transport.js";
 
 const START_MS = 60_000;
@@ -32,10 +31,8 @@ export async function startDev(databaseUrl: string, mode: string): Promise<DevPr
   const binary = findBinary();
   const listen = ["--listen", "127.0.0.1:0", "--proxy-listen", "127.0.0.1:0"];
   const args = ["dev", "--database", databaseUrl, "--mode", mode, ...listen];
-  const isPassedOn = (name: string): boolean =>
-    name === "ACCEDE_SAFETY" || !name.startsWith("ACCEDE_");
-  const variables = Object.entries(process.env).filter(([name]) => isPassedOn(name));
-  const env = { ...Object.fromEntries(variables), ACCEDE_CHECKS: checksForTests() };
+  const variables = Object.entries(process.env).filter(([name]) => !name.startsWith("ACCEDE_"));
+  const env = Object.fromEntries(variables);
   const child = spawn(binary, [...args, "--json", "--until-stdin-closes"], { env });
   let log = "";
   child.stderr.setEncoding("utf8").on("data", (text: string) => {
@@ -76,11 +73,6 @@ export async function startDev(databaseUrl: string, mode: string): Promise<DevPr
   // A test that forgets to stop it must still end.
   for (const handle of [child, child.stdin, child.stdout, child.stderr]) (handle as Socket).unref();
   return { ...(addresses as unknown as Addresses), log: () => log, stop };
-}
-
-/** Tests run with all checks, unless the variable says otherwise. */
-export function checksForTests(): string {
-  return variable("ACCEDE_CHECKS") ?? "all";
 }
 
 function findBinary(): string {

@@ -1,4 +1,5 @@
 import type { DecisionSource } from "../context/coordinator-calls.js";
+import { processState } from "../context/process-state.js";
 import { Scope } from "../context/scope.js";
 import { defaultCalls } from "./client.js";
 import { poller } from "./poller.js";
@@ -17,5 +18,6 @@ export function newScope(
   deadline?: number,
   callId?: string,
 ): Scope {
+  processState.noteXid();
   return new Scope(decisions, xid, origin, deadline, callId);
 }

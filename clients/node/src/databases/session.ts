@@ -15,8 +15,13 @@ import { outcomeCheck } from "../context/decision-wait.js";
 import { messageOf } from "../context/errors.js";
 import { hasCode, isConflict, noteFailure } from "../context/failures.js";
 import type { OpenTransaction, PendingWork } from "../context/pending-work.js";
+import { processState } from "../context/process-state.js";
 import type { Attempt, Scope } from "../context/scope.js";
 import { LateCommands } from "./late-commands.js";
+import { nameOfWrite } from "./sql-text.js";
+
+/** Stands for `local` at the proxy, and for no setting at the database itself. */
+export const IMPLIED = "implied";
 
 /** Only says when to ask the database. A rollback that this misses is taken to have lost writes. */
 const ROLLBACK = /^\s*(rollback|abort)\b/i;
@@ -35,7 +40,7 @@ export interface Statement {
   readonly text: unknown;
   readonly scope: Scope | undefined;
   readonly attempt: Attempt | undefined;
-  /** The value of `accede.xid` that it must run under. */
+  /** The value of `accede.xid` that it must run under, or {@link IMPLIED}. */
   readonly setting: string;
   readonly reads: Reads;
   /** Whether to ask the database for earlier writes first, because afterwards it is too late. */
@@ -62,6 +67,10 @@ export interface Delivery {
 export abstract class Session implements OpenTransaction {
   /** Runs a statement of this package, ahead of those that wait. */
   protected abstract readonly run: (sql: string) => Promise<unknown>;
+  /** Whether its URL says what a write without a context is: required to have an XID, or local. */
+  protected abstract readonly hasOwnDefault: boolean;
+  /** Whether it is known to go to the database itself. */
+  protected abstract readonly isDirect: boolean;
   /** The scope that opened the connection, unless a hooked pool did. */
   readonly #opener: WeakRef<Scope> | undefined;
   /** Undefined if unknown, as after a failed SET, which may or may not have arrived. */
@@ -166,11 +175,13 @@ export abstract class Session implements OpenTransaction {
     const needing = involved.filter((user) => user.needs(this));
     const isLate = needing.length > 0 || involved.some((user) => user.isSealed);
     const isLateRollback = isLate && typeof text === "string" && ROLLBACK.test(text);
+    const setting = scope?.isFinished ? "closed" : currentSetting(this.hasOwnDefault);
+    const lacksMark = setting === IMPLIED && currentPlace() === undefined;
     const statement: Statement = {
       text,
       scope,
       attempt: currentAttempt(),
-      setting: scope?.isFinished ? "closed" : currentSetting(),
+      setting,
       reads: currentReads(),
       asksFirst: isLateRollback || (isCursor && this.#users.size > 0),
       end: (error, command) => {
@@ -183,6 +194,7 @@ export abstract class Session implements OpenTransaction {
         if (error) noteFailure(error, this.#beganAt);
         if (statement.setting === "closed" && hasCode(error, REFUSALS))
           scope?.late.reportRefusal("write");
+        if (lacksMark && !error && !this.isDirect) noteUnmarked(text);
         const loss = lossOf(statement, error, command);
         if (loss) for (const user of involved) user.reportFailure(loss, needing.includes(user));
         this.#failed = error ? statement : undefined;
@@ -352,11 +364,18 @@ export async function sessionBehind(run: (sql: string) => unknown): Promise<Sess
   }
 }
 
-/** The value of `accede.xid` for a statement of the running task. */
-export function currentSetting(): string {
+/** The setting for a statement of the running task. */
+export function currentSetting(hasOwnDefault: boolean): string {
   const place = currentPlace();
-  if (typeof place !== "object") return place === "local" ? place : "";
-  return place.isFinished ? "closed" : place.xid;
+  if (typeof place === "object") return place.isFinished ? "closed" : place.xid;
+  if (place === undefined) return hasOwnDefault || processState.mayHaveLostXid ? "" : IMPLIED;
+  if (place === "implied") return IMPLIED;
+  return place === "local" ? place : "";
+}
+
+function noteUnmarked(text: unknown): void {
+  const write = processState.owesWarning && nameOfWrite(text);
+  if (write) processState.warnOfUnmarkedWrite(write);
 }
 
 export function settingStatement(setting: string): string {

@@ -13,7 +13,8 @@ const CONTROLS: [Kind, RegExp][] = [
 ];
 const WRITE = /^(insert|replace|update|delete|call|load)\b/i;
 const WRITING_WORD = /\b(insert|update|delete|merge|truncate)\b/i;
-const EVIDENT_WRITE = /^\s*(insert|update|delete|merge|truncate|create|alter|drop)\b/i;
+const WRITE_AND_TABLE =
+  /^(insert|replace|update|delete|merge|truncate)\b(\s+(into|from|table|only|ignore)\b)*(\s+[\w."`]+)?/i;
 const QUOTED = /'[^'\\]*(?:\\.[^'\\]*)*'|"[^"\\]*(?:\\.[^"\\]*)*"|`[^`]*`/;
 const INERT = new RegExp(`${QUOTED.source}|${GAP}`, "gs");
 
@@ -39,17 +40,8 @@ const POSTGRES_SETTING = /^(set|reset|show) /;
 /** These lift read-only mode, run their query at the commit, or create a table despite the mode. */
 const POSTGRES_LOOPHOLE =
   /^((re)?set .*transaction|declare .* with hold |explain .*analy[sz]e .*\b(create|into|execute) )/s;
-const POSTGRES_LOCK = / for (update|no key update|share|key share) /;
-/** A word or a quoted name before a parenthesis, with the dot that qualifies it. */
-const POSTGRES_CALL = /(?:\. )?[\w?\P{ASCII}]+(?= \()/gu;
-/** The keywords, types and built-in functions that cannot write. */
-const HARMLESS_CALLS = new Set(
-  `select from join on using where and or not in exists any all some array row values as by when
-  then else case between like ilike is distinct limit offset lateral cast coalesce nullif greatest
-  least now lower upper length abs trim char varchar numeric decimal timestamp`.split(/\s+/),
-);
 
-export type PostgresKind = "control" | "escape" | "locking read" | "other";
+export type PostgresKind = "control" | "escape" | "other";
 export type Kind = "begin" | "commit" | "rollback" | "rollback to" | "write" | "other";
 
 /**
@@ -81,20 +73,15 @@ export function commitsMidway(text: string, isOpen: boolean, autocommits: boolea
 }
 
 /** A `control` cannot write, a read could do so in a function, and no guard can stop the others. */
-export function mysqlKindOf(text: string): "control" | "read" | "locking read" | "other" {
-  const plain = text.replace(INERT, " ");
-  const statements = plain.split(";").filter((sql) => sql.trim());
+export function mysqlKindOf(text: string): "control" | "read" | "other" {
+  const statements = text.replace(INERT, " ").split(";").filter((sql) => sql.trim());
   // SET and SHOW can call functions.
   if (statements.every((sql) => MYSQL_CONTROL.test(sql) && !sql.includes("("))) return "control";
-  if (MYSQL_UNGUARDABLE.test(text) || !statements.every((sql) => MYSQL_QUERY.test(sql)))
-    return "other";
-  return /\bfor\s+update\b/i.test(plain) ? "locking read" : "read";
+  if (MYSQL_UNGUARDABLE.test(text)) return "other";
+  return statements.every((sql) => MYSQL_QUERY.test(sql)) ? "read" : "other";
 }
 
-/**
- * A `control` cannot write, and an `escape` could do so even if it began in read-only mode. A
- * `locking read` is a single SELECT that names no function of the application.
- */
+/** A `control` cannot write, and an `escape` could do so even if it began in read-only mode. */
 export function postgresKindOf(text: unknown): PostgresKind {
   if (typeof text !== "string") return "other";
   const statements = postgresStatementsOf(text.toLowerCase());
@@ -102,14 +89,7 @@ export function postgresKindOf(text: unknown): PostgresKind {
     return "control";
   const escapes = (sql: string): boolean =>
     POSTGRES_BOUNDARY.test(sql) || POSTGRES_LOOPHOLE.test(sql);
-  if (statements.some(escapes)) return "escape";
-  return statements.length === 1 && statements.every(isLockingRead) ? "locking read" : "other";
-}
-
-function isLockingRead(statement: string): boolean {
-  const sql = statement.replace(/"[^"]*"/g, "?");
-  if (!sql.startsWith("select ") || !POSTGRES_LOCK.test(sql) || sql.includes(" into ")) return false;
-  return (sql.match(POSTGRES_CALL) ?? []).every((name) => HARMLESS_CALLS.has(name));
+  return statements.some(escapes) ? "escape" : "other";
 }
 
 /** Whether a text for PostgreSQL is a single SELECT, which could write only in a function. */
@@ -123,8 +103,10 @@ export function mentionsWrite(text: unknown): boolean {
   return typeof text === "string" && WRITING_WORD.test(text);
 }
 
-export function isEvidentWrite(text: unknown): boolean {
-  return typeof text === "string" && EVIDENT_WRITE.test(text);
+/** The first words of a statement that begins as a write, such as `DELETE FROM cart`. */
+export function nameOfWrite(text: unknown): string | undefined {
+  const match = typeof text === "string" ? WRITE_AND_TABLE.exec(text.replace(LEADING, "")) : null;
+  return match?.[0].replace(/\s+/g, " ");
 }
 
 /** Without comments and literals, and with one space after each token. */

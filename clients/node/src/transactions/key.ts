@@ -1,6 +1,5 @@
 import { createHash } from "node:crypto";
 
-import { checkedRefusal, hasSafetyLevel } from "../context/checks.js";
 import type { Calls, Json } from "../context/coordinator-calls.js";
 import {
   AccedeError,
@@ -51,8 +50,8 @@ export interface KeyOptions {
   request?: unknown;
   /**
    * Where the result is kept for a week. Defaults to the one pool that is instrumented. With
-   * `false`, only the coordinator remembers the key, for 10 minutes by default. Under
-   * `ACCEDE_SAFETY=1`, a process without a pool must pass `false`.
+   * `false`, only the coordinator remembers the key, for 10 minutes by default. A process
+   * without a pool must pass `false`.
    */
   database?: KeyDatabase | false | undefined;
 }
@@ -65,8 +64,7 @@ export class Key {
   readonly #what: string;
   readonly #id: string;
   readonly #content: string;
-  readonly #database: KeyOptions["database"];
-  #query: Query | undefined;
+  readonly #query: Query | undefined;
 
   constructor(name: string, { key, request, database }: KeyOptions) {
     const isText = typeof key === "string" && key !== "" && !hasLoneSurrogate(key);
@@ -87,20 +85,18 @@ export class Key {
         cause,
       });
     }
-    this.#database = database;
     this.#query = queryOf(database);
-    if (!this.#query && database !== false && hasSafetyLevel()) {
+    if (!this.#query && database !== false) {
       throw new TypeError(
         `${this.#what} has no database, so a repeat after some minutes would run the work again; ` +
           "instrument a pool that keeps its result, or pass database: false to accept that",
       );
     }
     if (request !== undefined) return;
-    const problem =
+    throw new TypeError(
       `the key of transaction "${name}" has no request, so a different request with the same key ` +
-      "would get the first one's result; pass the option request, or null if the key says it all";
-    const refusal = checkedRefusal("key without request", problem);
-    if (refusal) throw new TypeError(refusal);
+        "would get the first one's result; pass the option request, or null if the key says it all",
+    );
   }
 
   /** Claims the key for a new transaction, or rolls that back and resolves to the first result. */
@@ -155,8 +151,6 @@ export class Key {
   /** Under the XID: writes the result, so that it commits with the work. */
   async store(): Promise<void> {
     if (this.#isStored) return;
-    // The work itself may have instrumented the first pool.
-    this.#query ??= queryOf(this.#database);
     const result = this.result === NOTHING ? `null,"${NOTHING}":true` : this.result;
     const answer = `{"content":"${this.#content}","result":${result}}`;
     const rows = await this.#run(STORE, Buffer.from(answer).toString("hex")).catch(

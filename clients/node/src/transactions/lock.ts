@@ -51,7 +51,7 @@ export async function runLocked<T>(
   checkOptions("a lock", Object.keys(options), ["waitMs", "termMs", "shared", "permits"]);
   checkDuration("waitMs", waitMs, 0);
   checkDuration("termMs", termMs);
-  if (currentScope()?.isOver === false) {
+  if (currentScope()?.isLate === false) {
     throw new AccedeError(
       `the lock "${name}" would be released before the global transaction is decided; ` +
         "take it outside the transaction",

@@ -1,7 +1,7 @@
 import { AsyncLocalStorage } from "node:async_hooks";
 import { setTimeout as sleep } from "node:timers/promises";
 
-import { refuseRepeat, unrepeatableOf } from "../context/attempts.js";
+import { refuseRepeat } from "../context/attempts.js";
 import { awaitIn, currentAttempt, currentScope, tracked } from "../context/current.js";
 import { warn } from "../context/errors.js";
 import { failedInEnclosing, isConflict, leavesPartialBatch } from "../context/failures.js";
@@ -25,9 +25,9 @@ const enclosing = new AsyncLocalStorage<Enclosing>();
 /**
  * Runs `work`, and again after SQLSTATE 40001 or 40P01, until the global transaction's deadline or
  * for 10 s without one. `work` must contain its whole local transaction. The commit hooks of a
- * failed attempt are discarded. An attempt that has called an action, or another service through a
- * strict client other than to read, is not repeated. Neither is a batch that has partly committed,
- * nor, under `ACCEDE_SAFETY=1`, an attempt that has committed a write to the global transaction.
+ * failed attempt are discarded. An attempt that has called an action, or another service other than
+ * to read, is not repeated. Neither is a batch that has partly committed, nor an attempt that has
+ * committed a write to the global transaction.
  */
 export async function retry<T>(work: () => T): Promise<Awaited<T>> {
   const scope = currentScope();
@@ -60,9 +60,8 @@ export async function retry<T>(work: () => T): Promise<Awaited<T>> {
         );
         throw error;
       }
-      const unrepeatable = attempt && unrepeatableOf(attempt);
-      if (unrepeatable) {
-        refuseRepeat(attempt, unrepeatable);
+      if (attempt?.unrepeatable) {
+        refuseRepeat(attempt, attempt.unrepeatable);
         throw error;
       }
       if (hasLeftScope) return await retry(work);

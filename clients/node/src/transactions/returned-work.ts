@@ -3,7 +3,6 @@
 import { IncomingMessage } from "node:http";
 import { types } from "node:util";
 
-import { checkedRefusal } from "../context/checks.js";
 import {
   boundToCaller,
   type Context,
@@ -18,20 +17,16 @@ import { newScope } from "../coordinator/new-scope.js";
 type Members = Partial<Record<PropertyKey, unknown>>;
 type Stream = Record<"_read" | "_transform" | "_flush" | "emit", unknown> & NodeJS.EventEmitter;
 
-/**
- * Throws if the result is work that the transaction would miss. The work of an inner transaction
- * may still run in the outer one, and a generator may only read, so those need the checks.
- */
-export function refuseReturnedWork(name: string, work: unknown, result: unknown, isInner: boolean): void {
+/** Throws if the result is work that the transaction would miss. */
+export function refuseReturnedWork(name: string, result: unknown): void {
   const isGenerator = types.isGeneratorObject(result);
   if (!isGenerator && !isColdObservable(result)) return;
   const [kind, remedy] = isGenerator
     ? ["a generator", "iterate over it inside the function, and return the values"]
     : ["an Observable", "return lastValueFrom(observable) instead"];
-  const problem = `transaction "${name}" returned ${kind}, whose work would run after it; ${remedy}`;
-  const isCertain = !isInner && (!isGenerator || types.isGeneratorFunction(work));
-  const refusal = isCertain ? problem : checkedRefusal("returned work", problem);
-  if (refusal) throw new TypeError(refusal);
+  throw new TypeError(
+    `transaction "${name}" returned ${kind}, whose work would run after it; ${remedy}`,
+  );
 }
 
 /**

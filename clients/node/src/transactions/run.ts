@@ -1,7 +1,6 @@
 import { setTimeout as sleep } from "node:timers/promises";
 
 import { forbidRetry } from "../context/attempts.js";
-import { blameChecks, checksAreOn } from "../context/checks.js";
 import type { Calls } from "../context/coordinator-calls.js";
 import {
   awaitIn,
@@ -24,8 +23,8 @@ import {
   rolledBackError,
 } from "../coordinator/client.js";
 import { newScope } from "../coordinator/new-scope.js";
-import { scopeToJoin } from "./joining.js";
 import { Key, type KeyOptions } from "./key.js";
+import { admitLateBegin } from "./late-begin.js";
 import { runHooks, runHooksLater } from "./outcome-hooks.js";
 import { forbidEnclosingRetries } from "./retry.js";
 import { confineReturnedStream, refuseReturnedWork } from "./returned-work.js";
@@ -73,7 +72,7 @@ export async function runTransaction<T>(
   signal?.throwIfAborted();
   const checked = async (xid: string): Promise<Awaited<T>> => {
     const result = await work(xid);
-    refuseReturnedWork(name, work, result, outer !== undefined);
+    refuseReturnedWork(name, result);
     return result;
   };
   const body = (xid: string): Promise<Awaited<T>> =>
@@ -81,9 +80,9 @@ export async function runTransaction<T>(
   const run = (scope: Scope, context: Context = scope): Promise<Awaited<T>> =>
     unlessAborted(signal, () => awaitIn(context, () => body(scope.xid)));
 
-  const [current, context] = [currentScope(), currentContext()];
-  const outer = current?.isLate ? await scopeToJoin(`transaction "${name}"`, signal) : current;
-  if (outer) return await runJoined(outer, name, () => run(outer, context), key);
+  const [outer, context] = [currentScope(), currentContext()];
+  if (outer?.isLate) await admitLateBegin(`transaction "${name}"`, signal);
+  else if (outer) return await runJoined(outer, name, () => run(outer, context), key);
 
   for (let retried = 0; ; retried++) {
     const startedAt = performance.now();
@@ -193,30 +192,24 @@ async function runToEnd<T>(scope: Scope, run: (scope: Scope) => Promise<T>, key?
 /**
  * Runs `work` in a transaction that was begun elsewhere, and leaves the decision to that place.
  * There is no response to carry a rollback-only mark, so the mark rolls the transaction back.
- * Tasks that outlive `work` belong to the transaction until it is decided. With
- * `ACCEDE_CHECKS=all`, they cannot write before that, and pending work rolls back.
+ * So does pending work. Tasks that outlive `work` cannot write until the transaction has committed.
  *
  * @throws {RolledBackError} if `work` returns after such a mark.
  */
 export async function withXid<T>(xid: string, work: () => T): Promise<Awaited<T>> {
   const checked = parseXid(xid);
   const outer = currentScope();
-  if (outer?.xid === checked && !outer.isOver) return await work();
+  if (outer?.xid === checked && !outer.isLate) return await work();
   const scope = newScope(checked, "withXid");
   scope.enclosingWork = currentWork();
-  let remaining: Scope["leftOpenFor"] = "leaked tasks";
   const run = async (): Promise<Awaited<T>> => {
-    const returned = work();
-    if (!("then" in Object(returned))) remaining = "callbacks";
-    const value = await returned;
+    const value = await work();
     scope.checkConflict();
     return value;
   };
   const result = await awaitIn(scope, run).finally(async () => {
-    // Closing would break `withXid(xid, next)`, which returns before the handler has run.
-    scope.leftOpenFor = checksAreOn() ? undefined : remaining;
-    const pending = scope.leftOpenFor ? undefined : await scope.work.closeAndCheck();
-    if (pending !== undefined) scope.markRollbackOnly(blameChecks(pending));
+    const pending = await scope.work.closeAndCheck();
+    if (pending !== undefined) scope.markRollbackOnly(pending);
     scope.end();
     const rollBack = (): unknown => defaultCalls().tryRollBack(checked, scope.rollbackReason);
     // Tasks that `work` has started keep the XID, and may set the mark later.

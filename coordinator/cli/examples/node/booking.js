@@ -1,5 +1,4 @@
 // The booking service: books a room and charges the wallet service, in one global transaction.
-// Run it with ACCEDE_SAFETY=1.
 
 import { setTimeout as sleep } from "node:timers/promises";
 

@@ -1,4 +1,4 @@
-// The wallet service: keeps the guests' balances. Run it with ACCEDE_SAFETY=1.
+// The wallet service: keeps the guests' balances.
 
 import { instrumentPg, middleware } from "accede";
 import express from "express";

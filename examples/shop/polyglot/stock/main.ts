@@ -1,6 +1,5 @@
 // The shop's stock service with Express and Prisma. It takes part in the caller's transaction
 // through `middleware` and `instrumentPrisma`, and a database URL that points to `accede proxy`.
-// Run it with ACCEDE_SAFETY=1.
 
 import { PrismaMariaDb } from "@prisma/adapter-mariadb";
 import { PrismaPg } from "@prisma/adapter-pg";

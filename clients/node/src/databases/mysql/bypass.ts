@@ -1,9 +1,8 @@
 // A hooked connection to MySQL or MariaDB itself, where a write under an XID would be permanent.
-// Only queries are let through, because DDL commits by itself. Part of a transaction cannot be
-// read-only, so there the guard compares the session's counts of write statements, which include
-// those in functions.
+// Only queries on a read-only server are let through, and those are guarded, because a privileged
+// user can write even there. Part of a transaction cannot be read-only, so there the guard compares
+// the session's counts of write statements, which include those in functions.
 
-import { checkedRefusal } from "../../context/checks.js";
 import { hasCode } from "../../context/failures.js";
 import { BYPASS } from "../bypass-message.js";
 import { mysqlKindOf } from "../sql-text.js";
@@ -37,15 +36,12 @@ export class MysqlGuard {
     if (kind === "control") return undefined;
     if (kind === "other") throw this.#refusal(BYPASS);
     this.#isWritable ??= !/\bON\b/.test(await this.#show(READ_ONLY));
-    const refusal = this.#isWritable && checkedRefusal("bypass", BYPASS);
-    if (refusal) throw this.#refusal(refusal);
+    if (this.#isWritable) throw this.#refusal(BYPASS);
 
-    if (isCursor && kind !== "read") throw this.#refusal(BYPASS);
     const isNested = await this.#isInTransaction();
     if (isCursor && isNested) throw this.#refusal(BYPASS);
-    const isReadOnly = !isNested && kind === "read";
-    await this.#run(isNested ? SAVEPOINT : `START TRANSACTION READ ${isReadOnly ? "ONLY" : "WRITE"}`);
-    const counts = isReadOnly ? undefined : await this.#show(WRITE_COUNTS);
+    await this.#run(isNested ? SAVEPOINT : "START TRANSACTION READ ONLY");
+    const counts = isNested ? await this.#show(WRITE_COUNTS) : undefined;
     let checked: Promise<void> | undefined;
     return (error) => (checked ??= this.#check(error, isNested, counts));
   }

@@ -11,7 +11,7 @@ type Callback = (error: unknown, ...result: unknown[]) => void;
 
 // The parts of mysql2 that are used here, so that neither mysql2 nor its types are a dependency.
 export interface Connection {
-  readonly config: object;
+  readonly config: { readonly user?: string };
   readonly _closing?: boolean;
   readonly _fatalError: Error | null;
   readonly _protocolError: Error | null;
@@ -61,7 +61,7 @@ export function hookMysql2(connection: Connection): void {
   }
   once(connection, () => {
     const line = new Line(connection);
-    const session = new MysqlSession((sql) => line.run(sql));
+    const session = new MysqlSession((sql) => line.run(sql), connection.config.user);
     sessions.set(connection, session);
     noteBeginning(connection, session);
     wrap(connection, "addCommand", (_, [queued]) => {

@@ -2,7 +2,7 @@ import { noteCommittedWrite } from "../../context/attempts.js";
 import { runIn } from "../../context/current.js";
 import { notePartialBatch } from "../../context/failures.js";
 import type { Scope } from "../../context/scope.js";
-import { type Delivery, Session, type Statement } from "../session.js";
+import { type Delivery, IMPLIED, Session, type Statement } from "../session.js";
 import { commitsMidway, type Kind, kindOf } from "../sql-text.js";
 import { type Check, MysqlGuard } from "./bypass.js";
 
@@ -56,6 +56,7 @@ export interface Command {
  */
 export class MysqlSession extends Session {
   protected readonly run: (sql: string) => Promise<unknown>;
+  protected readonly hasOwnDefault: boolean;
   #autocommits = true;
   /** The scopes that have changed rows in the open local transaction. Other work is `undefined`. */
   readonly #writers = new Set<Scope | undefined>();
@@ -67,9 +68,10 @@ export class MysqlSession extends Session {
   /** Whether the open local transaction has recorded a message outside a global transaction. */
   #isHandler = false;
 
-  constructor(run: (sql: string) => Promise<unknown>) {
+  constructor(run: (sql: string) => Promise<unknown>, user?: string) {
     super("");
     this.run = run;
+    this.hasOwnDefault = user?.endsWith("~local") ?? false;
   }
 
   submit(command: Command): void {
@@ -133,6 +135,10 @@ export class MysqlSession extends Session {
     if (this.beganAt !== undefined) this.submit({ send, fail: () => undefined });
   }
 
+  protected get isDirect(): boolean {
+    return this.#guard !== undefined;
+  }
+
   protected async askState(isBeforeCursor: boolean): Promise<string> {
     if (this.#isLost) return "failed";
     const byRowCounts = this.#writers.size > 0 ? "written" : "read";
@@ -165,10 +171,11 @@ export class MysqlSession extends Session {
     // BEGIN, COMMIT and ROLLBACK end work under its own XID, which the proxy would not change.
     if (kind !== "write" && kind !== "other") return;
     if (this.#isLost) throw refusal(this.#startedLate.has(statement) ? FAILED : DEADLOCK, LOST);
-    // A handler has no XID to lose, so `--require-transaction` must not refuse its writes.
+    // A handler has no XID to lose, so the proxy must not refuse its writes.
     this.#isHandler ||= setting === "" && this.#writers.size === 0 && text.startsWith(RECORD);
+    const isLocal = setting === IMPLIED || (this.#isHandler && setting === "");
     try {
-      if (!this.#guard) await this.tell(this.#isHandler && setting === "" ? "local" : setting);
+      if (!this.#guard) await this.tell(isLocal ? "local" : setting);
     } catch (error) {
       if (!isRejection(error)) throw error;
       this.#guard = new MysqlGuard(this.run, refusal.bind(undefined, UNSUPPORTED));

@@ -1,10 +1,10 @@
-// A hooked connection to PostgreSQL itself, where a write under an XID would be permanent. The
-// server is made to refuse it, because no reader of SQL can see into a function or a view.
+// A hooked connection to PostgreSQL itself, where a write under an XID would be permanent. Only
+// a read-only server gets statements, and it is made to refuse any write among them, because no
+// reader of SQL can see into a function or a view.
 
-import { checkedRefusal, checksAreOn } from "../../context/checks.js";
 import { messageOf } from "../../context/errors.js";
 import { BYPASS } from "../bypass-message.js";
-import { isEvidentWrite, mentionsWrite, type PostgresKind } from "../sql-text.js";
+import { mentionsWrite, type PostgresKind } from "../sql-text.js";
 
 /** Unlike `SHOW accede.state`, this does not fail without the proxy. */
 export const STATE = "SELECT current_setting('accede.state', true)";
@@ -27,6 +27,8 @@ export interface Route {
   hasLedToPrimary?: boolean;
   /** Whether the proxy has `--reads wait`. Unset if the login was missed. */
   readsCanWait?: boolean;
+  /** Whether the login sets `accede.xid`, to `required` or `local`. */
+  hasOwnDefault?: boolean;
 }
 
 /** Makes one statement read-only, and leaves nothing behind in the session. */
@@ -52,22 +54,17 @@ export function needsGuard({ peer, hasLedToPrimary = false }: Route, text: unkno
   return peer === "standby" ? hasLedToPrimary || mentionsWrite(text) : peer !== "proxy";
 }
 
-/** Throws if the statement must not run at all. Resolves to `undefined` if it runs unguarded. */
+/** Throws if the statement must not run at all. */
 export async function chooseGuard(
   ask: Ask,
   { peer }: Route,
-  text: unknown,
   kind: PostgresKind | undefined,
-): Promise<Guard | undefined> {
-  const refusal = kind === "escape" ? BYPASS : peer === "primary" && checkedRefusal("bypass", BYPASS);
-  if (refusal) {
-    // The switch is not to blame for a write, which the guard would refuse anyway.
-    const message = `accede: ${isEvidentWrite(text) ? BYPASS : refusal}`;
+): Promise<Guard> {
+  // The session may have been made read-only since the first question.
+  if (kind === "escape" || (peer === "primary" && (await ask(SERVER)) === "primary")) {
     // Like an error of the server, so that each library reports it as one.
-    throw Object.assign(new Error(message), { code: UNSUPPORTED, severity: "ERROR" });
+    throw Object.assign(new Error(`accede: ${BYPASS}`), { code: UNSUPPORTED, severity: "ERROR" });
   }
-  // A read-only transaction cannot lock rows.
-  if (kind === "locking read" && !checksAreOn()) return undefined;
   return (await ask(IS_IN_TRANSACTION)) === "false" ? TRANSACTION : SAVEPOINT;
 }
 

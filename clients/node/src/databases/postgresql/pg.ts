@@ -19,7 +19,13 @@ import {
 import type { Statement } from "../session.js";
 import type { Route } from "./bypass.js";
 import { deferQuery, observeQuery, type Query, type Run } from "./pg-query.js";
-import { noteParameter, PostgresSession, ROUTE_PARAMETERS, WRITTEN_PARAMETER } from "./session.js";
+import {
+  noteParameter,
+  PostgresSession,
+  ROUTE_PARAMETERS,
+  setsXid,
+  WRITTEN_PARAMETER,
+} from "./session.js";
 
 // The parts of pg that are used here, so that neither pg nor its types are a dependency.
 interface Client {
@@ -34,6 +40,7 @@ interface Wired extends Client {
   connection?: {
     prependListener(event: string, listener: (message: Message) => void): unknown;
   };
+  readonly connectionParameters?: { readonly options?: string };
   /** Whether `end` was called. */
   readonly _ending?: boolean;
   /** Older versions of pg lack this. */
@@ -112,7 +119,7 @@ const routes = new WeakMap<Client, Route>();
 function routeOf(client: Wired): Route {
   const known = routes.get(client);
   if (known) return known;
-  const route: Route = {};
+  const route: Route = { hasOwnDefault: setsXid(client.connectionParameters?.options) };
   routes.set(client, route);
   client.connection?.prependListener("parameterStatus", ({ parameterName, parameterValue }) => {
     if (ROUTE_PARAMETERS.includes(parameterName))

@@ -15,7 +15,11 @@ export interface Reserved extends Sql {
 }
 
 export interface Pool extends Sql {
-  readonly options?: { readonly max?: number };
+  readonly options?: {
+    readonly max?: number;
+    /** The parameters of the login. */
+    readonly connection?: Partial<Record<string, unknown>>;
+  };
   readonly parameters: Record<string, string>;
   reserve(): Promise<Reserved>;
 }

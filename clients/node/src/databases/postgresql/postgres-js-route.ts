@@ -1,8 +1,10 @@
 import type { Peer, Route } from "./bypass.js";
+import type { Pool } from "./postgres-js-lease.js";
 import {
   noteParameter,
   type PostgresSession,
   ROUTE_PARAMETERS,
+  setsXid,
   WRITTEN_PARAMETER,
 } from "./session.js";
 
@@ -16,12 +18,15 @@ export class PoolRoute implements Route {
   peer?: Peer;
   hasLedToPrimary?: boolean;
   readsCanWait?: boolean;
+  readonly hasOwnDefault: boolean;
   readonly sessions: Set<PostgresSession> = new Set();
   /** The sessions whose callback of `sql.begin` has not returned, so that they cannot be committing. */
   readonly midway: WeakSet<PostgresSession> = new WeakSet();
   readonly #unclaimed: string[] = [];
 
-  constructor(parameters: Record<string, string>) {
+  constructor({ parameters, options }: Pool) {
+    const login = options?.connection ?? {};
+    this.hasOwnDefault = setsXid(login.options) || Boolean(login["accede.xid"]);
     for (const name of ROUTE_PARAMETERS) {
       observe(parameters, name, (value) => {
         noteParameter(this, name, value);

@@ -1,6 +1,6 @@
 import { readFile } from "node:fs/promises";
 
-import { currentWork, runIn, tracked } from "../../context/current.js";
+import { currentScope, currentWork, runIn, tracked } from "../../context/current.js";
 import { outcomeCheck } from "../../context/decision-wait.js";
 import { messageOf } from "../../context/errors.js";
 import { once, wrap } from "../../context/hook.js";
@@ -31,8 +31,10 @@ import { PoolRoute } from "./postgres-js-route.js";
 import { PostgresSession, settingOn } from "./session.js";
 
 type Callback = (sql: Sql) => unknown;
+type Coded = { code?: unknown } | undefined;
 type Cancelable = Promise<unknown> & { signal?: (signal?: AbortSignal) => unknown };
 
+const BEGIN = /^\s*(begin|start\s+transaction)\b[\w\s,]*;?\s*$/i;
 const RELEASED =
   "the transaction or reservation of this connection has ended; await the query inside it";
 
@@ -48,10 +50,8 @@ export function instrumentPostgres<T extends { reserve(): unknown; unsafe: unkno
   once(pool, () => {
     const gate = gateOf(pool, "postgres.js's pool", pool.options?.max);
     const leaser = leaserOf(pool, gate);
-    const route = new PoolRoute(pool.parameters);
-    divertAll(pool, (query) => {
-      runAlone(pool, leaser, route, query);
-    });
+    const route = new PoolRoute(pool);
+    divertAll(pool, poolHandler(pool, leaser, route));
     wrap(pool, "reserve", (_, __, reserve) =>
       tracked(CONNECTION_WAIT, () =>
         throughGate(gate, async (permit) =>
@@ -127,11 +127,47 @@ function sendNow(session: PostgresSession, route: PoolRoute, query: Query, handl
   else session.enqueue(statement, { send: deliver, fail: query.reject });
 }
 
+/**
+ * Migration tools and test fixtures send BEGIN to a pool of one connection. Outside a global
+ * transaction, that reserves the connection for the pool's queries until the local transaction ends.
+ */
+function poolHandler(pool: Pool, leaser: Leaser, route: PoolRoute): Handler {
+  let reserving: Promise<[PostgresSession, Lease]> | undefined;
+  let reserved: [PostgresSession, Lease] | undefined;
+  let running = 0;
+  const reserve = (lease: Lease): [PostgresSession, Lease] => {
+    const session = new PostgresSession((text) => runOn(lease, pool, text), route);
+    route.sessions.add(session);
+    session.setStatusUnknown();
+    return (reserved = [session, lease]);
+  };
+  const end = (error: unknown): void => {
+    const isLost = /^(CONNECTION_|ECONN|EPIPE|57P)/.test(String((error as Coded)?.code));
+    if (--running > 0 || (reserved?.[0].hasBegun && !isLost)) return;
+    if (reserved) endSession(reserved[0], route);
+    void reserved?.[0].whenIdle(reserved[1].release);
+    reserving = reserved = undefined;
+  };
+  return (query) => {
+    if (pool.options?.max === 1 && !currentScope() && BEGIN.test(textOf(query)))
+      reserving ??= leaser("").then(reserve);
+    if (!reserving) {
+      runAlone(pool, leaser, route, query);
+      return;
+    }
+    running++;
+    onEnd(query, end);
+    reserving.then(([session, lease]) => {
+      send(session, route, query, lease.send);
+    }, query.reject);
+  };
+}
+
 /** Runs a query of the pool on a connection of its own. */
 function runAlone(pool: Pool, leaser: Leaser, route: PoolRoute, query: Query): void {
   const endWait = currentWork()?.start(CONNECTION_WAIT);
   const isSettled = onEnd(query, (error) => endWait?.(error));
-  const setting = settingOn(route, currentSetting());
+  const setting = settingOn(route, currentSetting(route.hasOwnDefault));
   const run = (lease: Lease): void => {
     if (isSettled()) {
       lease.release();

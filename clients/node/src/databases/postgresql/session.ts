@@ -1,6 +1,6 @@
 import { noteCommittedWrite } from "../../context/attempts.js";
 import type { Scope } from "../../context/scope.js";
-import { type Delivery, Session, type Statement } from "../session.js";
+import { type Delivery, IMPLIED, Session, type Statement } from "../session.js";
 import { isOneSelect, kindOf, postgresKindOf } from "../sql-text.js";
 import {
   type Ask,
@@ -47,11 +47,18 @@ export class PostgresSession extends Session {
     this.#route = route;
   }
 
+  /** Whether the tags of the results say that a local transaction is open. */
+  get hasBegun(): boolean {
+    return this.#hasBegun;
+  }
+
   /** Whether the statement can be sent right now. Otherwise, pass it to `enqueue`. */
   isReadyFor({ setting, reads, asksFirst }: Statement): boolean {
-    const needsNoCheck = this.#route.peer === "proxy" || setting === "";
-    const wanted = this.#route.readsCanWait === false ? "wait" : reads;
-    return needsNoCheck && !asksFirst && this.isIdleUnder(setting, wanted);
+    const route = this.#route;
+    const needsNoCheck =
+      route.peer === "proxy" || setting === "" || (setting === IMPLIED && isDirect(route));
+    const wanted = route.readsCanWait === false ? "wait" : reads;
+    return needsNoCheck && !asksFirst && this.isIdleUnder(settingOn(route, setting), wanted);
   }
 
   override setStatus(isOpen: boolean): void {
@@ -73,6 +80,14 @@ export class PostgresSession extends Session {
       scope?.noteProgress();
       noteCommittedWrite(attempt);
     }
+  }
+
+  protected get hasOwnDefault(): boolean {
+    return this.#route.hasOwnDefault ?? false;
+  }
+
+  protected get isDirect(): boolean {
+    return isDirect(this.#route);
   }
 
   protected async askState(): Promise<string> {
@@ -111,7 +126,7 @@ export class PostgresSession extends Session {
       route.readsCanWait = route.peer === "proxy" && (await this.run(READS)) === "wait";
     if (route.readsCanWait) await this.tellReads(reads);
     const isSuspect = scope && kind !== "control" && needsGuard(route, text);
-    const guard = isSuspect && (await chooseGuard(this.run, route, text, kind));
+    const guard = isSuspect && (await chooseGuard(this.run, route, kind));
     await (guard ? this.#guard(statement, delivery, guard) : delivery.send());
   }
 
@@ -150,7 +165,13 @@ export function noteParameter(route: Route, parameter: string, value: string): v
 
 /** PostgreSQL itself gets only `local`, so that the capture refuses a write that cannot wait. */
 export function settingOn(route: Route, setting: string): string {
-  return isDirect(route) && setting !== "local" ? "" : setting;
+  if (isDirect(route) && setting !== "local") return "";
+  return setting === IMPLIED ? "local" : setting;
+}
+
+/** Takes the `options` of a login. */
+export function setsXid(options: unknown): boolean {
+  return /accede\.xid=(required|local)/.test(String(options));
 }
 
 function isDirect({ peer = "proxy" }: Route): boolean {

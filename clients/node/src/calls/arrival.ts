@@ -1,0 +1,91 @@
+// Gives an HTTP request that joins no transaction its context, from its arrival on. Frameworks run
+// code before the middleware, and skip the middleware after an error such as an invalid body.
+
+import { channel } from "node:diagnostics_channel";
+import type { IncomingMessage, Server, ServerResponse } from "node:http";
+
+import { bound, type OrdinaryRequest, runIn, UNMARKED } from "../context/current.js";
+import { wrap } from "../context/hook.js";
+import { processState } from "../context/process-state.js";
+import { isCallback, isSafeMethod } from "./headers.js";
+import { ABANDONED_MS, isFromTransaction, newOrdinaryRequest } from "./incoming.js";
+
+// In the global registry, so that a second copy of this package sees them too.
+const ARRIVALS = Symbol.for("accede.arrivals");
+const SUBSCRIBER = Symbol.for("accede.subscriber");
+
+interface Arrivals {
+  /** Whether all middleware of this process has `localByDefault`. Unset without any. */
+  isLocalByDefault?: boolean;
+  readonly servers: WeakSet<Server>;
+  readonly contexts: WeakMap<IncomingMessage, OrdinaryRequest>;
+}
+
+const shared = globalThis as { [ARRIVALS]?: Arrivals };
+const arrivals = (shared[ARRIVALS] ??= { servers: new WeakSet(), contexts: new WeakMap() });
+
+const starts: ReturnType<typeof channel> & { [SUBSCRIBER]?: typeof hookServer } = channel(
+  "http.server.request.start",
+);
+starts.subscribe(hookServer);
+// Jest loads this again for each file, and a subscriber would keep its realm in memory.
+if (starts[SUBSCRIBER]) starts.unsubscribe(starts[SUBSCRIBER]);
+starts[SUBSCRIBER] = hookServer;
+
+export function noteMiddleware(localByDefault: boolean): void {
+  arrivals.isLocalByDefault = localByDefault && arrivals.isLocalByDefault !== false;
+}
+
+/** Returns the one context of a request without an XID. */
+export function ordinaryContextOf(
+  request: IncomingMessage,
+  response: ServerResponse,
+): OrdinaryRequest {
+  const known = arrivals.contexts.get(request);
+  if (known) return known;
+  const context = newOrdinaryRequest(isSafeMethod(request.method ?? ""));
+  arrivals.contexts.set(request, context);
+  response.once("close", () => {
+    context.reads = "wait";
+  });
+  return context;
+}
+
+/** Until the request has ended, code without a context may be its handler's, and cannot write. */
+export function suspect(request: IncomingMessage, response: ServerResponse): void {
+  if (isSafeMethod(request.method ?? "") || response.destroyed) return;
+  const end = processState.noteSuspectRequest();
+  response.once("close", () => {
+    if (response.writableEnded) end();
+    else {
+      setTimeout(end, ABANDONED_MS).unref();
+      wrap(response, "end", (_, args, proceed) => (end(), proceed(...args)));
+    }
+  });
+}
+
+/** Precedes the server's event for each request. */
+function hookServer(message: unknown): void {
+  const { server } = message as { server: Server };
+  if (arrivals.servers.has(server)) return;
+  arrivals.servers.add(server);
+  wrap(server, "emit", (_, args, emit) => {
+    const [event, request, response] = args as [string, IncomingMessage, ServerResponse];
+    return event === "request" ? arrive(request, response, () => emit(...args)) : emit(...args);
+  });
+}
+
+function arrive(request: IncomingMessage, response: ServerResponse, handle: () => unknown): unknown {
+  processState.noteServing();
+  if (isFromTransaction(request.headers)) {
+    // Also without any middleware: the caller's rollback would not undo a write.
+    suspect(request, response);
+    return runIn(UNMARKED, handle);
+  }
+  // Strict middleware lets a callback pass, and must be the one to give it its context.
+  if (!arrivals.isLocalByDefault || isCallback(request.headers)) return handle();
+  const context = ordinaryContextOf(request, response);
+  request.emit = bound(context, request.emit.bind(request));
+  response.emit = bound(context, response.emit.bind(response));
+  return runIn(context, handle);
+}
