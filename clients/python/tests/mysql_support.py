@@ -6,7 +6,6 @@ import inspect
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
-from urllib.parse import urlsplit
 
 import pymysql
 import pytest
@@ -16,7 +15,6 @@ from support import (
     direct,
     emails,
     mysql_login,
-    own_proxy,
     unique,
     wait_for,
 )
@@ -50,13 +48,6 @@ def create_tables():
 def kill(session):
     ask(f"KILL {session}")
     wait_for(lambda: not ask("SELECT 1 FROM information_schema.processlist WHERE id = %s", session))
-
-
-@contextmanager
-def requiring_proxy():
-    """Gives the URL of a proxy with --require-transaction."""
-    with own_proxy(MYSQL_DIRECT_URL, "--require-transaction") as port:
-        yield MYSQL_URL.replace(f":{urlsplit(MYSQL_URL).port}/", f":{port}/")
 
 
 def survive_a_deadlock(run, repeat):

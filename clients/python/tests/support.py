@@ -237,17 +237,18 @@ class Crowd:
     async def run_async(self, write):
         async def job(n):
             with suppress(AbortError):
-                await (steps(n) if n % 3 == 0 else accede.transaction("crowd")(steps)(n))
-
-        async def steps(n):
-            for email in self._steps(n):
-                await write(email)
+                async with self._transaction(n):
+                    for email in self._steps(n):
+                        await write(email)
 
         await asyncio.gather(*map(job, self.JOBS))
         self._compare()
 
     def _transaction(self, n):
-        return nullcontext() if n % 3 == 0 else accede.transaction("crowd")
+        if n % 3:
+            return accede.transaction("crowd")
+        # On PostgreSQL, `write` sends PLAIN_WRITE instead.
+        return accede.job() if self._direct_url.startswith("mysql") else nullcontext()
 
     def _steps(self, n):
         self.xids.append(accede.current_xid())

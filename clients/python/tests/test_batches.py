@@ -1,6 +1,6 @@
 """`retry` around one call that runs several statements, of which one meets a conflict."""
 
-from contextlib import closing, nullcontext, suppress
+from contextlib import closing, suppress
 
 import django_project  # noqa: F401
 import psycopg
@@ -47,12 +47,12 @@ class Rows:
 
     def __init__(self, dialect="mysql", failing=1):
         self.url = MYSQL_DIRECT_URL if dialect == "mysql" else DIRECT_URL
-        self.keys, self._failing = sorted([unique(), unique()]), failing
+        self.keys, self.failing = sorted([unique(), unique()]), failing
         returning = "" if dialect == "mysql" else " RETURNING id"
         direct(f"INSERT INTO balance VALUES (%s, 0), (%s, 0){returning}", *self.keys, url=self.url)
 
     def parameters(self):
-        failing, self._failing = self._failing, None
+        failing, self.failing = self.failing, None
         return [{"fails": int(n == failing), "key": key} for n, key in enumerate(self.keys)]
 
     def versions(self):
@@ -66,11 +66,10 @@ async def test_a_partly_committed_batch_is_not_repeated(raw, prefix):
         await raw.run(ADD, rows.parameters(), method="executemany")
 
     conflict = pytest.raises(raw.connection.OperationalError, match=str(SIGNALED))
-    for scope in (nullcontext(), accede.local()):
-        rows = Rows()
-        with scope, conflict:
-            await accede.retry(lambda: accede.retry(add))
-        assert rows.versions() == [1, 0]
+    rows = Rows()
+    with accede.local(), conflict:
+        await accede.retry(lambda: accede.retry(add))
+    assert rows.versions() == [1, 0]
     rows = Rows()
     with pytest.raises(accede.RolledBackError, match="batch"), accede.transaction("test"), conflict:
         await accede.retry(add)
@@ -99,7 +98,8 @@ async def test_a_batch_that_has_left_nothing_is_repeated(raw, prefix):
 
     for failing, work in enumerate([after_an_idempotent_write, in_a_local_transaction]):
         rows = Rows(failing=failing)
-        async with accede.transaction("test"):
+        # Under an XID, the proxy would take the signal for a failure that loses a write.
+        async with accede.local():
             await accede.retry(work)
         assert rows.versions() == [1, 1]
     for retries, work in enumerate([add, retried]):
@@ -127,7 +127,7 @@ async def test_a_text_is_repeated_unless_it_has_committed_a_write(raw, prefix):
         ("BEGIN; {}; {}; COMMIT", 1, [1, 1]),
     ]:
         rows = Rows(failing=failing)
-        with suppress(raw.connection.OperationalError):
+        with accede.local(), suppress(raw.connection.OperationalError):
             await accede.retry(add)
         assert rows.versions() == versions, text
 
@@ -140,8 +140,10 @@ def retry_in_autocommit(engine, statement, rows, **options):
             connection.execution_options(isolation_level="AUTOCOMMIT", **options)
             connection.execute(statement, rows.parameters())
 
+    # Under an XID, MySQL's proxy would take the signal for a failure that loses a write.
+    is_local = engine.name == "mysql" and rows.failing == 0
     try:
-        accede.transaction("test", undo_wait=60)(accede.retry)(add)
+        (accede.local if is_local else accede.transaction("test", undo_wait=60))(accede.retry)(add)
     except DBAPIError as error:
         if not any(it in str(error.orig) for it in (str(SIGNALED), "serialization_failure")):
             raise

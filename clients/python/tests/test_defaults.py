@@ -4,7 +4,7 @@ import os
 import socket
 import subprocess
 import sys
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from functools import partial
 from pathlib import Path
 from urllib.parse import parse_qsl
@@ -21,7 +21,7 @@ from django.core.checks import run_checks
 from django.db.transaction import on_commit
 from django.test import override_settings
 from engines import ASYNC, MYSQL_ASYNC, MYSQL_SYNC, SYNC, on_every_driver
-from mysql_support import survive_a_deadlock
+from mysql_support import deadlock_with, survive_a_deadlock
 from support import (
     CONFLICT,
     DIRECT_URL,
@@ -131,12 +131,14 @@ def test_a_pool_whose_url_says_local_returns_to_that(url, direct_url, mode):
 def check_retry(engine, prefix):
     def attempt(emails, commits):
         with engine.connect() as connection:
-            connection.exec_driver_sql(insert(prefix + emails.pop()))
-            if commits:
-                connection.commit()
+            connection.exec_driver_sql(insert(email := prefix + emails.pop()))
+            if emails and not commits:
+                conflict = deadlock_with(email) if engine.name == "mysql" else nullcontext(CONFLICT)
+                with conflict as statement:
+                    connection.exec_driver_sql(statement)
+            connection.commit()
             if emails:
                 raise psycopg.errors.SerializationFailure
-            connection.commit()
 
     with accede.transaction("test"):
         accede.retry(partial(attempt, ["earlier"], commits=True))

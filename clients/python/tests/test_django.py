@@ -221,7 +221,7 @@ def test_sessions_work_with_local_by_default(server, app, client):
     sessions = "django.contrib.sessions.middleware.SessionMiddleware"
     middleware = ["accede.django.XidMiddleware", sessions]
     for is_on, status in [(False, 400), (True, 200)]:
-        with server(app(MIDDLEWARE=middleware, ACCEDE_LOCAL_BY_DEFAULT=is_on)) as url:
+        with server(app(MIDDLEWARE=middleware, ACCEDE_LOCAL_BY_DEFAULT=is_on)) as url, accede.job():
             assert min(client.post(f"{url}/login").status_code, 400) == status
 
 
@@ -276,7 +276,10 @@ def test_atomic_cannot_lose_its_writes_to_an_error_that_is_caught_inside(alias):
             add_duplicate()
     with accede.transaction("nothing was written"), atomic(alias), suppress(IntegrityError):
         add_duplicate()
-    with accede.transaction("on purpose"), atomic(alias):
+    discarded = pytest.raises(
+        accede.RolledBackError, check=lambda it: "caught inside" not in str(it)
+    )
+    with discarded, accede.transaction("on purpose"), atomic(alias):
         create(unique(), alias)
         with suppress(IntegrityError):
             add_duplicate()

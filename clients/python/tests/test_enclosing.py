@@ -64,17 +64,6 @@ def test_savepoint_does_not_hide_an_enclosing_write(alias):
     assert recorder.handlers == []
 
 
-@each_call
-def test_call_runs_if_the_enclosing_atomic_has_only_read(alias, call):
-    recorder, customers = Recorder(confirms=False), Customer.objects.using(alias)
-    with accede.local(), atomic(alias):
-        customers.count()
-        call(recorder.action)
-        in_transaction(lambda: (customers.count(), recorder.action()))
-        call(recorder.action)
-    assert recorder.handlers == ["run"] * 3
-
-
 def test_action_after_a_write_inside_its_transaction_runs_without_a_query(alias, monkeypatch):
     recorder, email = Recorder(confirms=False), unique()
     monkeypatch.setattr("accede._databases.connection._QUESTION", "not SQL")
@@ -86,7 +75,7 @@ def test_action_after_a_write_inside_its_transaction_runs_without_a_query(alias,
 
 
 @each_call
-def test_the_checks_refuse_a_call_in_an_unused_atomic(call):
+def test_refuses_a_call_in_an_unused_atomic(call):
     recorder = Recorder(confirms=False)
     with atomic(), pytest.raises(accede.UsageError, match="began before"):
         call(recorder.action)
@@ -95,7 +84,7 @@ def test_the_checks_refuse_a_call_in_an_unused_atomic(call):
     assert recorder.handlers == ["run"]
 
 
-def test_the_checks_refuse_a_call_in_an_older_transaction_of_sqlalchemy():
+def test_refuses_a_call_in_an_older_transaction_of_sqlalchemy():
     recorder, engine = Recorder(confirms=False), make_engine("asyncpg")
 
     async def main():

@@ -152,7 +152,7 @@ def test_a_call_joins_and_its_failure_prevents_the_commit(call, kind):
             call(kind, text)
 
 
-def test_the_checks_refuse_a_success_that_does_not_confirm_the_xid(call, monkeypatch):
+def test_refuses_a_success_that_does_not_confirm_the_xid(call, monkeypatch):
     monkeypatch.setattr("accede._calls.headers.JOINED", "renamed")
     for kind, failing in [("unary_unary", pytest.raises), ("stream_stream", suppress)]:
         with (
@@ -198,18 +198,18 @@ def test_an_allowed_status_does_not_hide_rollback_only(call, kind, strict):
         assert ("own", "kept") in list(raised.value.trailing_metadata())
 
 
-def test_a_server_error_after_a_write_rolls_back(call):
-    xid = accede.Coordinator().begin("caller")
-    for joined, text, code, written, outcome in [
-        (xid, "code UNAVAILABLE", "UNAVAILABLE", "0", "active"),
-        (xid, "write-then NOT_FOUND", "NOT_FOUND", "1", "active"),
-        (xid, "write-raise NOT_FOUND", "NOT_FOUND", "1", "active"),
+def test_an_error_after_a_write_rolls_back(call):
+    for unknown, text, code, written, outcome in [
+        (None, "code UNAVAILABLE", "UNAVAILABLE", "0", "active"),
+        (None, "write-then NOT_FOUND", "NOT_FOUND", "1", "rolled back"),
+        (None, "write-raise NOT_FOUND", "NOT_FOUND", "1", "rolled back"),
         (XID, "write-then RESOURCE_EXHAUSTED", "ABORTED", "1", "active"),
         (XID, "write-then UNAVAILABLE", "ABORTED", "1", "active"),
-        (xid, "write-then UNAVAILABLE", "UNAVAILABLE", "1", "rolled back"),
+        (None, "write-then UNAVAILABLE", "UNAVAILABLE", "1", "rolled back"),
     ]:
+        xid = accede.Coordinator().begin("caller")
         with pytest.raises(grpc.RpcError) as raised:
-            call("unary_unary", text, metadata=(("x-accede-xid", joined),))
+            call("unary_unary", text, metadata=(("x-accede-xid", unknown or xid),))
         assert ("x-accede-written", written) in list(raised.value.trailing_metadata())
         assert (raised.value.code().name, accede.outcome(xid)) == (code, outcome)
 
@@ -266,7 +266,7 @@ def test_a_late_call_is_ordinary_after_a_commit_and_refused_after_a_rollback(cal
 
 
 def test_a_call_that_has_lost_its_context_cannot_write():
-    interceptors = [accede.grpc.ServerInterceptor(local_by_default=True)]
+    interceptors = [accede.grpc.ServerInterceptor()]
     server = grpc.server(ThreadPoolExecutor(1), handlers(sync_behavior), interceptors)
     port, prefix = server.add_insecure_port("127.0.0.1:0"), unique()
     server.start()

@@ -43,6 +43,12 @@ from accede._context.scope import current_scope
 HEADER, DEADLINE = "x-accede-xid", "x-accede-deadline-ms"
 
 
+def confirming(headers):
+    """What a called service's middleware adds to its response."""
+    echoed = {"x-accede-joined": headers[HEADER], "x-accede-call": headers["x-accede-call"]}
+    return {name: value for name, value in echoed.items() if value}
+
+
 def plain_wsgi_app(environ, start_response):
     start_response("200 OK", [])
     return xid_stream()
@@ -161,7 +167,8 @@ def send(request):
     def echo(path, headers, body):
         if path == "/old":
             return 307, {"location": "/new"}, ""
-        return 200, {}, {name: headers.get_all(name) for name in (HEADER, DEADLINE, "tx_xid")}
+        arrived = {name: headers.get_all(name) for name in (HEADER, DEADLINE, "tx_xid")}
+        return 200, confirming(headers), arrived
 
     async def send_async():
         async with accede.httpx.install(httpx.AsyncClient(**options)) as client:
@@ -203,14 +210,16 @@ def peer():
         if name == "hangs-up":
             return None
         if name == "cut":
-            return 200, {"content-length": 99, "connection": "close"}, ""
+            return 200, {**confirming(headers), "content-length": 99, "connection": "close"}, ""
         if name == "marked":
             return 404, {"x-accede-rollback-only": "1"}, ""
-        if name in ("joined", "other"):
-            return 200, {"x-accede-joined": headers[HEADER] if name == "joined" else XID}, ""
+        if name in ("joined", "flaky"):
+            return next(flaky) if name == "flaky" else 200, confirming(headers), ""
+        if name == "other":
+            return 200, {**confirming(headers), "x-accede-joined": XID}, ""
         if name == "moved":
             return 307, {"location": "/409"}, ""
-        return next(flaky) if name == "flaky" else int(name), {}, ""
+        return int(name), {}, ""
 
     with http_server(respond) as url:
         yield url
@@ -269,7 +278,7 @@ STRICT = [
 @pytest.mark.parametrize("post", STRICT)
 def test_a_strict_client_prevents_the_commit_after_a_failure(post, peer):
     with accede.transaction("test"):
-        swallow(post, f"{peer}/200")
+        swallow(post, f"{peer}/joined")
         swallow(post, f"{peer}/404")
     for path, reason in [
         ("409", "409"),
@@ -287,7 +296,7 @@ def test_a_strict_client_prevents_the_commit_after_a_failure(post, peer):
 
 
 @pytest.mark.parametrize("post", STRICT)
-def test_the_checks_refuse_a_success_that_does_not_confirm_the_xid(post, peer):
+def test_a_success_must_confirm_the_xid(post, peer):
     with accede.transaction("test"):
         complete(post(f"{peer}/joined"))
         swallow(post, f"{peer}/404")
@@ -301,7 +310,7 @@ def test_the_checks_refuse_a_success_that_does_not_confirm_the_xid(post, peer):
 
 
 @pytest.mark.parametrize("post", [with_requests, with_httpx, with_aiohttp])
-def test_the_checks_keep_retry_from_repeating_a_lenient_call(post, peer):
+def test_retry_does_not_repeat_a_lenient_call(post, peer):
     def attempt():
         complete(post(f"{peer}/200", strict=False))
         raise psycopg.errors.SerializationFailure
@@ -314,19 +323,19 @@ def test_the_checks_keep_retry_from_repeating_a_lenient_call(post, peer):
         accede.retry(attempt)
 
 
-def test_the_checks_refuse_a_stream_that_is_not_read():
+def test_refuses_a_stream_that_is_not_read():
     def app(environ, start_response):
         start_response("200 OK", [])
         yield bytes(2 << 20)
 
     def by_requests(url, reads):
-        with accede.requests.install(requests.Session(), strict=True) as session:
+        with accede.requests.install(requests.Session()) as session:
             session.trust_env = False
             with session.post(url, stream=True) as response:
                 return reads and response.content
 
     def by_httpx(url, reads):
-        client = accede.httpx.install(httpx.Client(trust_env=False), strict=True)
+        client = accede.httpx.install(httpx.Client(trust_env=False))
         with client, client.stream("POST", url) as response:
             return reads and response.read()
 
@@ -384,8 +393,13 @@ def test_every_client_heeds_a_rollback_only_response(post, strict, peer):
 @pytest.fixture
 def recorder():
     """A server's URL, and the headers of the requests that it has got."""
+
+    def respond(path, headers, body):
+        arrived.append(headers)
+        return 200, confirming(headers), ""
+
     arrived = []
-    with http_server(lambda _, headers, body: arrived.append(headers) or (200, {}, "")) as url:
+    with http_server(respond) as url:
         yield url, arrived
 
 
@@ -403,7 +417,7 @@ def test_a_late_call_follows_the_decision(post, recorder):
 
 def test_a_finished_scope_may_still_read():
     transport = httpx.MockTransport(lambda request: httpx.Response(200))
-    client = accede.httpx.install(httpx.Client(transport=transport), strict=True)
+    client = accede.httpx.install(httpx.Client(transport=transport))
     with rolled_back():
         leaked = contextvars.copy_context()
     assert leaked.run(client.get, "http://127.0.0.1").status_code == 200
@@ -422,7 +436,7 @@ def test_a_strict_client_says_that_it_has_no_context(post, recorder):
 
 def test_replacing_the_event_hooks_of_httpx_keeps_the_xid(recorder, peer):
     url, arrived = recorder
-    client = accede.httpx.install(httpx.Client(trust_env=False), strict=True, allow=[404])
+    client = accede.httpx.install(httpx.Client(trust_env=False), allow=[404])
     with client, accede.transaction("test") as xid:
         client.event_hooks["request"] = []
         client.post(url)

@@ -236,7 +236,7 @@ def returning(annotation, result, **options):
         return result
 
     function.__annotations__["return"] = annotation
-    return accede.transaction("keyed", **options)(function)
+    return accede.transaction("keyed", request="same", **options)(function)
 
 
 @pytest.mark.parametrize("is_forgotten", [False, True])
@@ -411,7 +411,8 @@ def test_missing_key_runs_each_time_and_bad_keys_never():
 
 def test_default_database_is_the_only_hooked_one(nothing_hooked):
     (function, xids), keys = counted(), [unique() for _ in range(3)]
-    function(keys[0])
+    with pytest.raises(UsageError, match="no database"):
+        function(keys[0])
     connect().close()
     with pytest.raises(UsageError, match="`database`"):
         function(keys[1])
@@ -420,14 +421,7 @@ def test_default_database_is_the_only_hooked_one(nothing_hooked):
         with database_of("pool"), pytest.raises(UsageError, match="`database`"):
             function(keys[2])
         function(keys[2])
-    assert ([len(stored(key)) for key in keys], len(xids)) == ([0, 1, 1], 3)
-
-
-def test_database_that_the_function_hooks_keeps_its_result(nothing_hooked):
-    engines, key = [], unique()
-    counted(lambda key: engines.append(make_engine("psycopg")))[0](key)
-    assert len(stored(key)) == 1
-    engines[0].dispose()
+    assert ([len(stored(key)) for key in keys], len(xids)) == ([0, 1, 1], 2)
 
 
 def test_database_that_cannot_keep_results_is_refused_before_anything_begins():

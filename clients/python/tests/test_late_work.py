@@ -64,7 +64,7 @@ async def serve(handle, xid):
 
     results, headers = [], [(b"x-accede-xid", xid.encode())] if xid else []
     request = {"type": "http", "method": "POST", "headers": headers}
-    await accede.asgi.XidMiddleware(app, local_by_default=True)(request, None, send)
+    await accede.asgi.XidMiddleware(app)(request, None, send)
     return results[0]
 
 
@@ -287,34 +287,7 @@ def after_block(xid):
         return contextvars.copy_context()
 
 
-@pytest.mark.parametrize("has_started", [False, True])
-@pytest.mark.parametrize("commits", [True, False])
-def test_a_transaction_that_is_awaited_after_use_xid_follows_the_caller(commits, has_started):
-    @accede.transaction("save")
-    async def write():
-        async with await connect_async() as connection:
-            await connection.execute(insert(prefix))
-
-    async def main():
-        with accede.use_xid(xid):
-            task = asyncio.create_task(write())
-            if has_started:
-                await asyncio.sleep(0)
-        await task
-
-    prefix, xid = unique(), COORDINATOR.begin("caller")
-    asyncio.run(main())
-    COORDINATOR.commit(xid) if commits else COORDINATOR.roll_back(xid, "test")
-    ended(xid)
-    assert bool(emails(prefix)) == commits
-
-
-def test_a_failure_after_use_xid_rolls_back():
-    after_block(xid := COORDINATOR.begin("caller")).run(accede.roll_back_only, "asked")
-    assert ended(xid) == ("ROLLED_BACK", "asked")
-
-
-def test_the_checks_refuse_work_after_use_xid():
+def test_refuses_work_after_use_xid():
     late = after_block(xid := COORDINATOR.begin("caller"))
     with pytest.raises(psycopg.NotSupportedError):
         late.run(save, unique())
@@ -341,5 +314,6 @@ def test_a_task_of_use_xid_stops_asking_a_silent_coordinator(monkeypatch):
     with relay(lambda method, forward: None) as coordinator:
         monkeypatch.setattr(joined_scope, "default_coordinator", lambda: coordinator)
         for _ in range(2):
-            assert late.run(accede.transaction("late")(accede.current_xid)) == XID
+            with pytest.raises(psycopg.NotSupportedError):
+                late.run(save, unique())
             monkeypatch.setattr(coordinator, "_poll", pytest.fail)

@@ -15,7 +15,6 @@ from django.core.handlers.wsgi import WSGIRequest
 from django.db import DatabaseError, connections
 from django.db.transaction import atomic
 from engines import MYSQL_ASYNC
-from mysql_support import requiring_proxy
 from sqlalchemy import (
     Column,
     Integer,
@@ -80,12 +79,15 @@ def cli(*arguments):
 def engine_for(driver, **options):
     url = make_url(MARIADB_URL if "mysql" in driver else PROXY_URL).set(drivername=driver)
     create = create_async_engine if "async" in driver else create_engine
-    return create(url, poolclass=NullPool, **options)
+    engine = create(url, poolclass=NullPool, **options)
+    return engine if "mysql" in driver else install(engine)
 
 
-def proxied(driver, url=MYSQL_URL):
+def proxied(driver):
     create = create_async_engine if driver in MYSQL_ASYNC else create_engine
-    return install(create(make_url(url).set(drivername=f"mysql+{driver}"), poolclass=NullPool))
+    return install(
+        create(make_url(MYSQL_URL).set(drivername=f"mysql+{driver}"), poolclass=NullPool)
+    )
 
 
 POSTGRES, MARIADB = engine_for("postgresql+psycopg"), engine_for("mysql+pymysql")
@@ -212,6 +214,7 @@ def check_ledger(subscribe, stack):
         # As if the response were lost after the commit.
         return 500 if version == 2 and is_first else 204
 
+    @accede.job
     def send(n):
         account, commits = accounts[n % 2], n % 3 != 0
         with suppress(AbortError), stack() as (sql, send, _):
@@ -229,7 +232,7 @@ def check_ledger(subscribe, stack):
         return [version for (version,) in rows]
 
     topic = subscribe(handle)
-    with stack() as (sql, _, _):
+    with accede.job(), stack() as (sql, _, _):
         sql(f"INSERT INTO balance VALUES ('{accounts[0]}', 0), ('{accounts[1]}', 0)")
     with ThreadPoolExecutor(4) as threads:
         ids = set(threads.map(send, range(12))) - {None}
@@ -280,14 +283,14 @@ def test_on_mysql_an_object_may_change_after_publish_in_a_global_transaction(sub
             if not commits:
                 raise AbortError
         ended(xid)
-    with Session(proxied("pymysql")) as session, session.begin():
+    with accede.job(), Session(proxied("pymysql")) as session, session.begin():
         last = publish(session, topic, "", key=key)
     wait_for(lambda: last in arrived)
     assert list(arrived) == [id_, last]
 
 
-def test_on_mysql_only_a_handler_writes_without_the_transaction_that_the_proxy_requires():
-    with requiring_proxy() as url, proxied("pymysql", url).connect() as connection:
+def test_on_mysql_only_a_handler_writes_without_a_mark():
+    with proxied("pymysql").connect() as connection:
         with connection.begin():
             assert record(connection, str(uuid.uuid4()), "s")
             connection.execute(text(insert(unique())))
@@ -324,7 +327,7 @@ def test_sqlite(subscribe, tmp_path, monkeypatch):
 def test_bodies_arrive_unchanged(subscribe, stack):
     topic, arrived = collect(subscribe)
     bodies = [b"", bytes(range(256)) * 256, AWKWARD]
-    with STACKS[stack]() as (_, send, _):
+    with accede.job(), STACKS[stack]() as (_, send, _):
         ids = [send(topic, body, key=AWKWARD if body else None) for body in bodies]
     wait_for(lambda: len(arrived) == 3)
     assert [arrived[id_].body for id_ in ids] == [*bodies[:2], AWKWARD.encode()]
@@ -332,6 +335,7 @@ def test_bodies_arrive_unchanged(subscribe, stack):
     assert arrived[ids[2]].headers == {}
 
 
+@accede.job
 def race(subscribe, engine, add_message):
     """Two sessions write one account. The one whose message is inserted first commits last."""
     topic, arrived = collect(subscribe)
@@ -413,7 +417,7 @@ def test_a_concurrent_duplicate_waits_for_the_first(first_commits):
 def test_the_official_library_accepts_the_coordinators_signatures(subscribe):
     requests = []
     topic = subscribe(lambda _, request: requests.append((request.data, dict(request.headers))))
-    with POSTGRES.begin() as connection:
+    with accede.job(), POSTGRES.begin() as connection:
         id_ = publish(connection, topic, [AWKWARD])
     body, headers = wait_for(lambda: requests)[0]
     for secret in SECRETS:
@@ -472,7 +476,7 @@ def test_bad_secrets_are_refused_and_none_is_shown():
 def test_limits_are_in_bytes_and_leave_the_transaction_usable():
     largest = {"topic": "é" * 64, "body": "é" * 32768, "key": "é" * 512}
     largest["headers"] = {"h": "é" * 8188}
-    with Session(POSTGRES) as session:
+    with accede.job(), Session(POSTGRES) as session:
         for change, reason in [
             ({"topic": ""}, "topic is empty"),
             ({"topic": "é" * 64 + "a"}, "topic has 129 bytes"),
@@ -512,7 +516,7 @@ def test_a_message_needs_a_local_transaction():
 
 
 def test_a_global_transaction_needs_a_connection_that_joins_it():
-    for engine in (POSTGRES, MARIADB):
+    for engine in (create_engine(POSTGRES.url, poolclass=NullPool), MARIADB):
         with accede.use_xid(XID), Session(engine) as session:
             with pytest.raises(MessageError, match="cannot join"):
                 publish(session, "t", "")
@@ -525,6 +529,7 @@ def test_a_global_transaction_needs_a_connection_that_joins_it():
     with atomic(), pytest.raises(MessageError, match="outlived"):
         late("t", "")
     # Hooked, but not to a proxy.
-    with accede.transaction("test"), pytest.raises(DatabaseError), atomic("direct"):
+    refused = pytest.raises(accede.RolledBackError, match="connect to accede proxy")
+    with refused, accede.transaction("test"), pytest.raises(DatabaseError), atomic("direct"):
         accede.django.publish("t", "", using="direct")
     connections.close_all()

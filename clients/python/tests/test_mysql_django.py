@@ -78,7 +78,7 @@ def test_atomic_requests_follow_their_callers(server, app):
         client.post(f"{url}/scripted/{email}").raise_for_status()
 
     client = accede.httpx.install(httpx.Client(trust_env=False, timeout=60))
-    with client, server(app(ACCEDE_LOCAL_BY_DEFAULT=True)) as url:
+    with client, server(app()) as url:
         Crowd(MYSQL_DIRECT_URL).run(call)
 
 
@@ -146,7 +146,7 @@ def test_atomic_around_the_transaction_may_only_read(depth):
 def test_on_commit_waits_for_the_decision(commits):
     ran = []
     transaction = accede.transaction("test") if commits else rolled_back()
-    with override_settings(ACCEDE_DEFER_ON_COMMIT=True), transaction:
+    with transaction:
         with atomic("mysql"):
             customers.create(email=unique())
             on_commit(lambda: ran.append(value_of("SHOW accede.xid")), using="mysql")
@@ -170,7 +170,7 @@ def test_a_deadlock_is_retried(repeat):
 
 def test_retry_does_not_repeat_inside_atomic(caplog):
     with pytest.raises(OperationalError, match=r"1213|1305"):
-        survive_a_deadlock(run_atomically, atomic("mysql")(accede.retry))
+        survive_a_deadlock(run_atomically, accede.job(atomic("mysql")(accede.retry)))
     assert "cannot repeat" in caplog.text
 
 
@@ -183,15 +183,13 @@ def test_an_inner_atomic_cannot_hide_a_deadlock():
     assert kept(prefix) == set()
 
 
-def test_a_database_that_is_reached_directly_works_except_for_writes_under_an_xid():
+def test_a_database_that_is_reached_directly_works_except_under_an_xid():
     def write():
         with connections["mariadb"].cursor() as cursor:
             cursor.execute("INSERT INTO balance VALUES (%s, 0)", [unique()])
 
     with atomic("mariadb"):
         write()
-        with accede.transaction("test"):
-            assert value_of(r"SELECT 'it\'s; DELETE' # INSERT", "mariadb") == "it's; DELETE"
     with accede.transaction("test"):
         with pytest.raises(NotSupportedError, match="ACCEDE_OUTSIDE_DATABASES"):
             write()
@@ -201,7 +199,7 @@ def test_a_database_that_is_reached_directly_works_except_for_writes_under_an_xi
             write()
     connections.close_all()
     listed = override_settings(ACCEDE_DATABASES=["mariadb"])
-    with listed, accede.transaction("test"):
+    with listed, pytest.raises(accede.RolledBackError), accede.transaction("test"):
         with pytest.raises(NotSupportedError, match="connect to accede proxy"):
             write()
         with pytest.raises(NotSupportedError, match="'mysql' cannot join"):
@@ -228,7 +226,8 @@ asyncio.run(work())
 def test_the_default_database_keeps_results_only_behind_the_proxy(url, rows):
     key = unique()
     command = [sys.executable, "-c", WITH_A_KEY, json.dumps(django_database(url)), key]
-    subprocess.run(command, check=True, timeout=120)
+    result = subprocess.run(command, capture_output=True, text=True, timeout=120)
+    assert result.returncode == 0 if rows else "no database" in result.stderr, result.stderr
     query = "SELECT 1 FROM accede_answer WHERE instr(answer, %s)"
     assert len(direct(query, key, url=MYSQL_DIRECT_URL)) == rows
 

@@ -80,7 +80,8 @@ async def test_every_kind_of_statement_follows_its_context(raw, prefix):
     for name, write in writes.items():
         with rolled_back():
             await write(f"{prefix}undone")
-        await write(f"{prefix}plain {name}")
+        with accede.job():
+            await write(f"{prefix}plain {name}")
         async with accede.transaction("test"):
             await write(prefix + name)
     assert kept(prefix) == {*writes, *(f"plain {name}" for name in writes)}
@@ -244,9 +245,8 @@ def test_a_value_from_before_the_hook_is_replaced():
     with pymysql.connect(**mysql_login(MYSQL_URL), autocommit=True) as connection:
         with rolled_back() as xid:
             connection.query(f"SET accede.xid = '{xid}'")
-            with accede.use_xid(None):
+            with accede.use_xid(None), pytest.raises(pymysql.NotSupportedError, match="has no XID"):
                 accede.mysql.install(connection).query(insert(email))
-        assert kept(email) == {""}
 
 
 def test_other_objects_are_refused():

@@ -69,7 +69,7 @@ def test_a_canceled_transaction_leaves_neither_its_write_nor_its_xid(driver):
         await asyncio.wait([task])
         async with engine.begin() as connection:
             assert await connection.scalar(SHOW) == ""
-            await connection.run_sync(add, f"{prefix}1")
+            await connection.run_sync(accede.job(add), f"{prefix}1")
         await engine.dispose()
 
     engine, prefix, has_written = make_engine(driver, size=1), unique(), asyncio.Event()
@@ -90,7 +90,7 @@ def test_one_connection_across_transactions(engine, prefix):
         with accede.transaction("test"):
             add(connection, f"{prefix}3")
             connection.commit()
-        add(connection, f"{prefix}4")
+        accede.job(add)(connection, f"{prefix}4")
         connection.commit()
     assert kept(prefix) == {"3", "4"}
 
@@ -102,7 +102,11 @@ def test_isolation_levels(engine, prefix):
             with engine.execution_options(isolation_level=level).begin() as connection:
                 add(connection, prefix + level)
             assert kept(prefix) == {level}
-    with accede.transaction("test"), engine.connect() as connection:
+    with (
+        pytest.raises(accede.RolledBackError),
+        accede.transaction("test"),
+        engine.connect() as connection,
+    ):
         add(connection, f"{prefix}never committed")
     assert kept(prefix) == set()
 

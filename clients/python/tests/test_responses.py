@@ -127,7 +127,7 @@ def test_a_session_that_ends_after_the_response(server, engine, client):
             ("add a duplicate", "swallow", 424, False),
         ]:
             query = {"email": unique(), "action": action, "ending": ending}
-            with called() as headers:
+            with suppress(accede.RolledBackError), called() as headers:
                 response = client.post(url, params=query, headers=headers)
             assert (response.status_code, bool(emails(query["email"]))) == (status, is_saved), query
 
@@ -166,9 +166,10 @@ def test_background_tasks_and_detached_commits_are_part_of_the_request(client):
         await asyncio.sleep(0)
 
     def post(path, deadline_ms=60_000, **query):
-        with called() as headers:
+        with suppress(accede.RolledBackError), called() as headers:
             headers["x-accede-deadline-ms"] = str(deadline_ms)
-            return client.post(url + path, params=query, headers=headers).status_code
+            response = client.post(url + path, params=query, headers=headers)
+        return response.status_code
 
     prefix = unique()
     with asgi_server(app) as url:
@@ -214,10 +215,10 @@ def serve(request):
     middleware = ["accede.django.XidMiddleware"]
     if "sync-middleware" in kind:
         middleware.append(f"{__name__}.sync_middleware")
-    settings = {"MIDDLEWARE": middleware, "ACCEDE_LOCAL_BY_DEFAULT": True}
+    settings = {"MIDDLEWARE": middleware}
     servers = {
-        "wsgi": lambda: wsgi_server(accede.wsgi.XidMiddleware(wsgi, local_by_default=True)),
-        "asgi": lambda: asgi_server(accede.asgi.XidMiddleware(asgi, local_by_default=True)),
+        "wsgi": lambda: wsgi_server(accede.wsgi.XidMiddleware(wsgi)),
+        "asgi": lambda: asgi_server(accede.asgi.XidMiddleware(asgi)),
         "django-wsgi": lambda: wsgi_server(django_project.wsgi_app(**settings)),
     }
     default = lambda: asgi_server(django_project.asgi_app(**settings))  # noqa: E731
@@ -370,7 +371,7 @@ def test_an_abandoned_write_is_marked_and_logged_without_a_long_wait(
         connection.execute(insert(unique()))
         yield b""
 
-    with connect() as connection, called() as headers:
+    with connect() as connection, pytest.raises(accede.RolledBackError), called() as headers:
         response = client.post(serve(body, {}, own), headers=headers, timeout=20)
         connection.rollback()
     assert (response.status_code, response.headers.get(MARK)) == (sent, "1")

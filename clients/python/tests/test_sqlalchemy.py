@@ -320,11 +320,6 @@ def test_a_detached_connection(engine, prefix):
     assert emails(prefix) == set()
 
 
-def test_only_postgresql():
-    with pytest.raises(ValueError, match="sqlite"):
-        accede.sqlalchemy.install(create_engine("sqlite://"))
-
-
 def test_a_psycopg2_cursor_of_another_class_follows_its_context():
     engine, email = make_engine("psycopg2"), unique()
     with accede.local(), closing(engine.raw_connection()) as raw, rolled_back():

@@ -55,6 +55,10 @@ def test_alembic_migrates_through_the_proxy_without_a_coordinator(tmp_path):
     run_script("migrations.py", tmp_path, *urls, ACCEDE_COORDINATOR="")
 
 
+def test_unittest_needs_no_marks_after_a_transaction():
+    run_script("plain_unittest.py")
+
+
 def write(email, url=PROXY_URL):
     with connect(url) as connection:
         connection.execute(insert(email))

@@ -6,6 +6,7 @@ These have no place for a middleware, so importing the package is enough.
 from __future__ import annotations
 
 import functools
+import inspect
 from typing import Any
 
 from ._context.scope import OUTSIDE, current_scope, entered
@@ -34,6 +35,18 @@ def _hook_processes(module: Any) -> None:
 def _hook_unittest(module: Any) -> None:
     """This also covers the workers of Django's `test --parallel`."""
     module.TestSuite.run = as_job(module.TestSuite.run)
+
+
+@when_imported("unittest.loader")
+def _hook_unittest_loader(module: Any) -> None:
+    """An IsolatedAsyncioTestCase runs in the context in which it was created."""
+    module.TestLoader.loadTestsFromTestCase = as_job(module.TestLoader.loadTestsFromTestCase)
+
+
+@when_imported("django.test.runner")
+def _hook_django_tests(module: Any) -> None:
+    """A script may create and drop the test databases without `manage.py`."""
+    module.DiscoverRunner.run_tests = as_job(module.DiscoverRunner.run_tests)
 
 
 @when_imported("flask.cli")
@@ -95,8 +108,8 @@ def _hook_celery_decorator(module: Any) -> None:
 
     @functools.wraps(plain_task)
     def task_from_fun(app: Any, fun: Any, *args: Any, **kwargs: Any) -> Any:
-        if hasattr(fun, "__wrapped__") and fun in local_functions:
-            fun = job(fun.__wrapped__)
+        if inspect.isfunction(fun) and fun in local_functions:
+            fun = job(vars(fun)["__wrapped__"])
         return plain_task(app, fun, *args, **kwargs)
 
     module.Celery._task_from_fun = task_from_fun

@@ -18,7 +18,7 @@ from ._calls.headers import (
 from ._calls.permits import ask_permit_async, is_served_further_out
 from ._calls.response import BufferedResponse, ResponseAbortedError, refusal_headers
 from ._context.scope import OUTSIDE, Hooks, Scope, current_scope, entered
-from ._context.unmarked import is_serving
+from ._context.unmarked import note_serving
 from ._context.worker_threads import note_thread_limiter
 from ._coordinator.client import Outcome
 from ._errors import InvalidXidError
@@ -93,7 +93,7 @@ class XidMiddleware:
             method, path = request["method"], request.get("path", "")
             return read_headers(header, method, self._strict, self._local_by_default, path)
         if request["type"] == "websocket":
-            is_serving.set()
+            note_serving()
             is_lost = bool(header("x-accede-xid")) or header("x-accede-context") == "none"
             return scope_without_xid("POST", is_lost, self._local_by_default)
         return Scope()
@@ -105,7 +105,7 @@ class XidMiddleware:
         async def receive_unmarked() -> Any:
             nonlocal has_started
             if has_started:
-                is_serving.set()
+                note_serving()
                 own.successor = OUTSIDE
             try:
                 return await receive()

@@ -32,7 +32,9 @@ def proxy():
         with socket.socket() as probe:
             return probe.connect_ex(("127.0.0.1", port)) == 0
 
-    with subprocess.Popen([accede, "proxy", url, "--listen", f"127.0.0.1:{port}"]) as process:
+    # The tests' connections are not hooked.
+    flags = ["--listen", f"127.0.0.1:{port}", "--require-transaction=false"]
+    with subprocess.Popen([accede, "proxy", url, *flags]) as process:
         try:
             wait_for(listens)
             yield port

@@ -10,7 +10,7 @@ from urllib.parse import urlsplit
 from xml.etree import ElementTree
 
 import differences
-from support import MYSQL_DIRECT_URL, MYSQL_URL, direct
+from support import MYSQL_DIRECT_URL, direct, own_proxy
 
 DATABASES = ["driver_suite_1", "driver_suite_2"]
 MIN_PASSED = 120
@@ -53,7 +53,9 @@ def run(configure, source, url):
 def main(driver, source):
     configure = {"pymysql": for_pymysql, "mysqlclient": for_mysqlclient}[driver]
     plain, plain_details = run(configure, Path(source), MYSQL_DIRECT_URL)
-    proxied, details = run(configure, Path(source), MYSQL_URL)
+    # The tests' connections are not hooked.
+    with own_proxy(MYSQL_DIRECT_URL, "--require-transaction=false") as port:
+        proxied, details = run(configure, Path(source), f"mysql://127.0.0.1:{port}")
     counts, proxied_counts = Counter(plain.values()), Counter(proxied.values())
     print(f"{driver} directly: {dict(counts)}; through the proxy: {dict(proxied_counts)}")
     found = {

@@ -72,10 +72,11 @@ class Buyer:
         self.id, self.is_plain = user.id, number >= BUYERS
         self.counts, self.xids = Counter(), []
         self._random = random.Random(f"{seed} {number}")
-        self._http = accede.requests.install(requests.Session(), strict=not self.is_plain)
+        self._http = accede.requests.install(requests.Session())
         self._http.trust_env = False
         self._cookies = {"sessionid": browser.cookies["sessionid"].value}
 
+    @accede.job
     def shop(self, url, products):
         for n in range(CHECKOUTS_EACH):
             chosen = self._random.sample(products, 2)
@@ -125,7 +126,6 @@ class Errors(logging.Handler):
         self.counts[code or repr(error or record.getMessage())] += 1
 
 
-@accede.local
 def open_shop(seed):
     connection.cursor().execute(f"CREATE SCHEMA {oscar_shop.SCHEMA}")
     call_command("migrate", verbosity=0)

@@ -11,7 +11,7 @@ from contextlib import contextmanager
 from typing import Any
 
 from .._context.scope import Scope, current_scope
-from .._context.unmarked import is_serving, note_lost_request
+from .._context.unmarked import note_lost_request, note_serving
 from .._context.xid import parse_xid
 from .._errors import InvalidXidError
 
@@ -139,7 +139,7 @@ def read_headers(
         joined = header(name)
         return [] if joined is None else values_of(joined)
 
-    is_serving.set()
+    note_serving()
     xids = {_read_xid(name, value) for name in (_XID, _SEATA_XID) for value in values(name)}
     if len(xids) > 1:
         first, second, *_ = sorted(xids)

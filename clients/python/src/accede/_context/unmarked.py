@@ -28,10 +28,7 @@ _reasons: set[object] = set()
 """`_HAS_HAD_XID`, and one object for each running request whose caller has lost its XID."""
 # Reentrant, because the garbage collector may end a request.
 _changing = threading.RLock()
-_has_started_workers = False
-
-is_serving = threading.Event()
-"""Startup is over, so this process can expect to take part in a global transaction."""
+_has_started_workers = _is_serving = False
 
 
 def may_have_lost_xid() -> bool:
@@ -69,6 +66,16 @@ def note_worker(worker: Any) -> None:
     with _changing:
         _has_started_workers = True
         _tell_workers()
+
+
+def note_serving() -> None:
+    """Startup is over, so this process can expect to take part in a global transaction."""
+    global _is_serving
+    _is_serving = True
+
+
+def is_serving() -> bool:
+    return _is_serving
 
 
 def warn_of_write() -> None:

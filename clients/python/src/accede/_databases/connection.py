@@ -27,7 +27,7 @@ _DIRECT_QUESTION = (
 # These need no XID, and some drivers refuse a SET in the failed transaction that they end.
 ENDING = re.compile(r"\s*(COMMIT|ROLLBACK)(\s+TO\s+(SAVEPOINT\s+)?\w+)?\s*;?\s*", re.IGNORECASE)
 
-_OWN_DEFAULT = re.compile(r"accede\.xid\W+(required|local)")
+_OWN_DEFAULT = re.compile(r"accede\.xid\W+(required|local)|~local")
 
 _RUNNING = "a statement was still running at the end; wait for the thread or task that sent it"
 _FAILED = "a local transaction had failed and was still open at the end; roll it back, or raise"
@@ -143,7 +143,7 @@ class Link:
         return await asyncio.wrap_future(in_thread(self.probe))
 
     def note_login(self, options: object) -> None:
-        """Takes the startup options or parameters, as a text or a mapping."""
+        """Takes PostgreSQL's startup options or parameters, or MySQL's user name."""
         self.has_own_default = bool(_OWN_DEFAULT.search(str(options)))
 
     def setting(self, scope: Scope) -> str:
@@ -188,7 +188,7 @@ class Link:
         if not self.is_direct:
             local.join(scope)
         setting = self.setting(scope)
-        needs_mark_later = scope is OUTSIDE and setting == "local" and is_serving.is_set()
+        needs_mark_later = scope is OUTSIDE and setting == "local" and is_serving()
         if needs_mark_later and begins_with_write(statement):
             warn_of_write()
         # A failed transaction accepts only a rollback, which moves it to no other XID.

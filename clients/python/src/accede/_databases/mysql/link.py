@@ -42,6 +42,8 @@ class MySqlLink(Link):
         self.is_direct, self._is_async = False, is_async
         # Tracing libraries wrap the connection in a proxy, which mysqlclient's methods refuse.
         self._driver: Callable[[], Any] = weakref.ref(inspect.unwrap(driver))
+        # mysqlclient does not keep the name.
+        self.note_login(getattr(driver, "user", None) or getattr(driver, "_user", None))
         self._is_connected = is_connected
         self._class: Any = driver.__class__
         """The class from before the hook."""
