@@ -168,9 +168,9 @@ test("the streams and prepared statements of mysql2 are guarded too", async (t) 
   await inXid(async () => {
     assert.deepEqual(await stream("SELECT 1 AS one"), [{ one: 1 }]);
     await assert.rejects(stream(`SELECT add_buyer('${id}')`), { sqlState: "25006" });
-    assert.deepEqual((await pool.execute("SELECT ? AS one", ["1"]))[0], [{ one: "1" }]);
     await assert.rejects(pool.execute("SELECT add_buyer(?)", [id]), saying(/25006|0A000/));
     await assert.rejects(pool.execute("SELECT missing"), /Unknown column/);
+    assert.deepEqual((await pool.execute("SELECT ? AS one", ["1"]))[0], [{ one: "1" }]);
   });
   assert.deepEqual(await mysql.emails(id), []);
 });

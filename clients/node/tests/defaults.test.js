@@ -8,7 +8,7 @@ import { Coordinator, instrumentFetch, local, retry, transaction } from "accede"
 
 import { LIBRARIES } from "./libraries.js";
 import * as mysql from "./mysql.js";
-import { CONFLICT, gate, INSERT, relay, rolledBack } from "./support.js";
+import { CONFLICT, gate, relay, rolledBack } from "./support.js";
 
 const conflict = () => Promise.reject(Object.assign(new Error("conflict"), { code: "40001" }));
 const insert = (email) => `INSERT INTO customer (email) VALUES ('${email}')`;

@@ -8,7 +8,7 @@ import { once } from "node:events";
 import { createServer } from "node:http";
 import { createRequire } from "node:module";
 import { setImmediate as nextTurn } from "node:timers/promises";
-import { inspect } from "node:util";
+import { inspect, promisify } from "node:util";
 import { isMainThread, parentPort, Worker } from "node:worker_threads";
 
 import pg from "pg";
@@ -29,7 +29,7 @@ async function verdict(write) {
     await write;
     return "written";
   } catch (error) {
-    if (/has no XID|outside a global transaction|requires an XID/.test(inspect(error))) return "refused";
+    if (/has no XID/.test(inspect(error))) return "refused";
     throw error;
   }
 }
@@ -140,6 +140,21 @@ const PROGRAMS = {
     }
   },
 
+  async "a gRPC call that has lost its XID cannot write while it runs"() {
+    const grpc = require("@grpc/grpc-js");
+    const write = newWriter();
+    const server = new grpc.Server({ interceptors: [accede().grpcServerInterceptor()] });
+    const handle = async (_, respond) => respond(null, await withoutContext(write));
+    server.register("/Shop/Write", handle, Buffer.from, String, "unary");
+    const bind = promisify(server.bindAsync.bind(server));
+    const port = await bind("127.0.0.1:0", grpc.ServerCredentials.createInsecure());
+    const options = { "grpc.enable_http_proxy": 0 };
+    const client = new grpc.Client(`127.0.0.1:${port}`, grpc.credentials.createInsecure(), options);
+    const send = promisify(client.makeUnaryRequest.bind(client, "/Shop/Write", Buffer.from, String, ""));
+    const call = (headers) => send(grpc.Metadata.fromHttp2Headers(headers));
+    assert.deepEqual([await call(LOST), await call({})], ["refused", "written"]);
+  },
+
   async "a request under localByDefault: false cannot write"() {
     const [write, join] = [newWriter(), accede().middleware({ localByDefault: false })];
     const url = await serve((request, response) =>
@@ -195,7 +210,8 @@ const PROGRAMS = {
       app.use(express.json(), accede().middleware(), (_, response) => response.end());
       // eslint-disable-next-line no-unused-vars -- Express counts the parameters
       app.use((_error, _request, response, _next) => (note("error handler"), response.end()));
-      await post(await serve(app), json, "{");
+      const url = await serve(app);
+      for (const body of ["{}", "{"]) await post(url, json, body);
     }
 
     const app = require("fastify")();
@@ -208,7 +224,7 @@ const PROGRAMS = {
     await post(url, json, "{");
     await assert.rejects(post(url, json, "{}"));
     const refusals = (await Promise.all(seen)).filter((line) => line.endsWith("refused"));
-    assert.deepEqual([seen.length, refusals], [12, []]);
+    assert.deepEqual([seen.length, refusals], [16, []]);
   },
 };
 

@@ -229,7 +229,7 @@ test("late work gives up once if the coordinator stays silent", async (t) => {
   await logged;
 });
 
-test("a transaction after withXid is refused before the decision, and begins anew after it", async (t) => {
+test("a transaction after withXid is refused before the decision, and begins anew after it", async () => {
   const afterBlock = async (xid) => {
     const ended = gate();
     const start = async () => [ended.then(() => transaction("save", (own) => own))];

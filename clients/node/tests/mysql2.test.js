@@ -255,7 +255,8 @@ test("a write waits for an undecided row, and builds on its rollback", async (t)
   const pool = newPool(t);
   const id = randomUUID();
   await rows(insert(id));
-  const add = () => retry(() => locally(pool, (connection) => connection.query(visit(id))));
+  const add = (onSend) =>
+    retry(() => locally(pool, (connection) => Promise.all([connection.query(visit(id)), onSend?.()])));
   for (const enter of [local, (work) => transaction("test", work)]) {
     const [written, sent] = [gate(), gate()];
     const first = rolledBack(() =>
@@ -264,10 +265,8 @@ test("a write waits for an undecided row, and builds on its rollback", async (t)
         .then(() => sent),
     );
     await written;
-    const second = enter(add);
-    const locked = "SELECT 1 FROM buyer WHERE email = ? FOR UPDATE NOWAIT";
-    await eventually(() => assert.rejects(rows(locked, [id])));
-    sent.open();
+    // It waits for its turn without a lock, so the database cannot show that it has arrived.
+    const second = enter(() => add(sent.open));
     await Promise.all([first, second]);
   }
   assert.deepEqual(await rows("SELECT visits FROM buyer WHERE email = ?", [id]), [{ visits: 2 }]);

@@ -17,7 +17,7 @@ export const INSERT = "INSERT INTO customer (email) VALUES ($1)";
 export const CONFLICT = "DO $$ BEGIN RAISE serialization_failure; END $$";
 export const saying = (pattern) => (error) => pattern.test(inspect(error, { depth: 9 }));
 export const connectionString = process.env.ACCEDE_TEST_PROXY_URL;
-export const HAS_NO_XID = saying(/has no XID|outside a global transaction|requires an XID/);
+export const HAS_NO_XID = saying(/has no XID/);
 
 // So that no test depends on whether an earlier one has had an XID.
 await withXid(XID, () => {});

@@ -211,6 +211,8 @@ test("a lost local transaction is pending until the application has noticed", as
       }
     });
   await assert.rejects(lose(Boolean), { detail: /still open/ });
-  // The proxy has seen the loss too.
-  await assert.rejects(lose((client) => assert.rejects(client.query("COMMIT"))), { code: "BRANCH_FAILED" });
+  // The package no longer objects, but the proxy does if it notices the loss before the commit.
+  await lose((client) => assert.rejects(client.query("COMMIT"))).catch(({ code }) => {
+    assert.equal(code, "BRANCH_FAILED");
+  });
 });

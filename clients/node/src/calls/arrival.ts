@@ -1,7 +1,7 @@
 // Gives an HTTP request that joins no transaction its context, from its arrival on. Frameworks run
 // code before the middleware, and skip the middleware after an error such as an invalid body.
 
-import { channel } from "node:diagnostics_channel";
+import { channel, subscribe, unsubscribe } from "node:diagnostics_channel";
 import type { IncomingMessage, Server, ServerResponse } from "node:http";
 
 import { bound, type OrdinaryRequest, runIn, UNMARKED } from "../context/current.js";
@@ -10,6 +10,7 @@ import { processState } from "../context/process-state.js";
 import { isCallback, isSafeMethod } from "./headers.js";
 import { ABANDONED_MS, isFromTransaction, newOrdinaryRequest } from "./incoming.js";
 
+const STARTS = "http.server.request.start";
 // In the global registry, so that a second copy of this package sees them too.
 const ARRIVALS = Symbol.for("accede.arrivals");
 const SUBSCRIBER = Symbol.for("accede.subscriber");
@@ -24,12 +25,10 @@ interface Arrivals {
 const shared = globalThis as { [ARRIVALS]?: Arrivals };
 const arrivals = (shared[ARRIVALS] ??= { servers: new WeakSet(), contexts: new WeakMap() });
 
-const starts: ReturnType<typeof channel> & { [SUBSCRIBER]?: typeof hookServer } = channel(
-  "http.server.request.start",
-);
-starts.subscribe(hookServer);
+const starts = channel(STARTS) as { [SUBSCRIBER]?: typeof hookServer };
+subscribe(STARTS, hookServer);
 // Jest loads this again for each file, and a subscriber would keep its realm in memory.
-if (starts[SUBSCRIBER]) starts.unsubscribe(starts[SUBSCRIBER]);
+if (starts[SUBSCRIBER]) unsubscribe(STARTS, starts[SUBSCRIBER]);
 starts[SUBSCRIBER] = hookServer;
 
 export function noteMiddleware(localByDefault: boolean): void {
