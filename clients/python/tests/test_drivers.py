@@ -227,7 +227,7 @@ def test_the_open_write_of_a_lost_asyncpg_connection_is_pending():
         connection, closed = await connect_asyncpg(), asyncio.Event()
         connection.add_termination_listener(lambda _: closed.set())
         await connection.execute("BEGIN")
-        await connection.execute(insert(unique()))
+        await connection.execute(insert(unique()) if is_lost else "SELECT 1")
         if is_lost:
             backend = await connection.fetchval("SELECT pg_backend_pid()")
             direct("SELECT pg_terminate_backend(%s, 60000)", backend)

@@ -214,7 +214,7 @@ databases = {"default": json.loads(sys.argv[1])}
 django.conf.settings.configure(INSTALLED_APPS=["accede.django"], DATABASES=databases)
 django.setup()
 
-@accede.transaction("keyed", key=sys.argv[2])
+@accede.transaction("keyed", key=sys.argv[2], request="same")
 async def work():
     return sys.argv[2]
 
