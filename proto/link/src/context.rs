@@ -302,16 +302,17 @@ pub fn sync_scope<R>(context: Option<TransactionContext>, f: impl FnOnce() -> R)
 }
 
 /// Runs `future` outside any transaction. The caller's transaction resumes afterward.
+///
+/// Its calls are ordinary ones, but its own writes need [`local`].
 pub fn suspend<F: Future>(future: F) -> Scoped<F> {
-    scope(
-        Some(TransactionContext::outside(waiting_xid(), Local::No)),
-        future,
-    )
+    let outside = TransactionContext::outside(waiting_xid(), Local::No);
+    // Code that needs no mark has nothing to suspend.
+    scope((!unmarked::is_excused()).then_some(outside), future)
 }
 
 /// Runs `future` as ordinary work, whose writes are final and survive any global rollback.
 ///
-/// Unlike in [`suspend`], it may write through a pool that requires a transaction. Its commits wait
+/// It may write even through a pool that was told to require a transaction. Its commits wait
 /// for rows that a global transaction may still undo, so it must not write a row that the caller's
 /// transaction has written.
 pub fn local<F: Future>(future: F) -> Scoped<F> {

@@ -107,9 +107,7 @@ impl AtPool {
         statement: Statement,
         kind: Kind,
     ) -> Result<Either<Steps<'_, MySql>, Statement>, sqlx::Error> {
-        let runs_direct =
-            matches!(kind, Kind::Plain) || self.always_reads(&statement, kind).await?;
-        Ok(if runs_direct {
+        Ok(if self.always_reads(&statement, kind).await? {
             if let Some(xid) = kind.xid() {
                 let read = (statement.sql.as_str(), statement.has_arguments());
                 self.before_read(xid, &mut Basis::default(), read).await?;

@@ -38,15 +38,12 @@ impl<DB: Dialect> AtPool<DB> {
             Either::Right(statement) => statement,
         };
         let steps = match kind {
-            Kind::Plain => self.run_in_own_transaction(statement, kind).await?,
             Kind::ReadOnly => {
                 let sql = statement.sql.clone();
                 let run = self.run_in_own_transaction(statement, kind).await;
                 run.map_err(|error| self.explain_refused_write(error, sql.as_str(), true))?
             }
-            Kind::Ordinary | Kind::Checked(_) | Kind::Branch(_) => {
-                self.run_with_retries(&statement, kind).await?
-            }
+            _ => self.run_with_retries(&statement, kind).await?,
         };
         Ok(replay::<DB>(steps))
     }

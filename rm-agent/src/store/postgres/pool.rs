@@ -199,9 +199,6 @@ impl AtPool {
 
     /// Whether the statement can run without a local transaction of its own.
     async fn can_run_direct(&self, statement: &Statement, kind: Kind) -> Result<bool, sqlx::Error> {
-        if matches!(kind, Kind::Plain) {
-            return Ok(!Postgres::needs_transaction(self, statement));
-        }
         // A text with several statements needs a local transaction, so that they form one branch.
         if self.is_behind_pooler() || statement.split(analysis::split).is_some() {
             return Ok(false);

@@ -71,10 +71,9 @@ impl AtPool {
         kind: Kind,
     ) -> Result<Either<Steps<'_, Sqlite>, Statement>, sqlx::Error> {
         let runs_direct = match kind {
-            Kind::Plain => true,
             Kind::ReadOnly => return Ok(Either::Left(self.read(statement))),
             Kind::Ordinary => Sqlite::is_read_by_text(&statement) == Some(true),
-            Kind::Checked(_) | Kind::Branch(_) => self.only_reads(&statement, kind).await?,
+            _ => self.only_reads(&statement, kind).await?,
         };
         Ok(if runs_direct {
             Either::Left(self.fetch_direct(statement))

@@ -12,12 +12,9 @@ use super::{
     statement::Statement,
     writes::Writes,
 };
-use crate::{
-    context::Kind,
-    store::{
-        dialect::{Dialect, Step, Steps},
-        xa::Ending,
-    },
+use crate::store::{
+    dialect::{Dialect, Step, Steps},
+    xa::Ending,
 };
 
 /// A connection of an [`AtPool`](super::AtPool), like sqlx's `PoolConnection`. Pass it to sqlx as
@@ -70,7 +67,7 @@ impl<DB: Dialect> Drop for OneTransaction<'_, DB> {
 impl<DB: Dialect> AtConnection<DB> {
     /// Prepares for the next local transaction, which belongs to the task's current global one.
     /// Rolls back anything that the previous one left open.
-    pub(in crate::store) async fn reset(&mut self) -> Result<Kind, sqlx::Error> {
+    pub(in crate::store) async fn reset(&mut self) -> Result<(), sqlx::Error> {
         let kind = self.pool.kind();
         let connection_cache =
             |kind| DB::connection_cache(&self.pool, kind).map(std::sync::Arc::as_ptr);
@@ -88,8 +85,7 @@ impl<DB: Dialect> AtConnection<DB> {
         self.savepoints = Savepoints::new(DB::SAVEPOINTS_REPLACE);
         self.writes = Writes::of_transaction(kind);
         self.deferred.clear();
-        self.resume().await?;
-        Ok(kind)
+        self.resume().await
     }
 
     /// Turns autocommit off for one transaction.
@@ -118,11 +114,7 @@ impl<DB: Dialect> AtConnection<DB> {
         statement: Statement<DB>,
     ) -> BoxFuture<'_, Result<Steps<'_, DB>, sqlx::Error>> {
         Box::pin(async move {
-            let kind = self.reset().await?;
-            if matches!(kind, Kind::Plain) && !DB::needs_transaction(&self.pool, &statement) {
-                self.forget_session();
-                return Ok(self.pooled.fetch_many(statement));
-            }
+            self.reset().await?;
             if self.is_ordinary() {
                 return self.start_ordinary_alone(statement).await;
             }

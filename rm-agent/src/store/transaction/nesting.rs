@@ -38,9 +38,7 @@ pub(in crate::store) fn leave<DB: Driver>(connection: PoolConnection<DB>) {
 }
 
 /// Tells sqlx that no transaction is open on this connection.
-pub(in crate::store) async fn leave_now<DB: Driver>(
-    connection: &mut DB::Connection,
-) -> Result<(), sqlx::Error> {
+async fn leave_now<DB: Driver>(connection: &mut DB::Connection) -> Result<(), sqlx::Error> {
     if !connection.is_in_transaction() {
         return Ok(());
     }

@@ -38,7 +38,7 @@ impl<DB: Dialect> AtConnection<DB> {
 
     async fn prepare_raw(&mut self) -> Result<&mut DB::Connection, sqlx::Error> {
         if self.autocommits {
-            return self.raw_without_transaction().await;
+            return Err(self.refuse_raw().into());
         }
         self.roll_back_dropped().await?;
         if self.branch.is_none() {
@@ -69,24 +69,17 @@ impl<DB: Dialect> AtConnection<DB> {
         Ok(self.pooled.get())
     }
 
-    async fn raw_without_transaction(&mut self) -> Result<&mut DB::Connection, sqlx::Error> {
+    /// The error for a connection without a transaction.
+    fn refuse_raw(&self) -> Error {
         const REASON: &str = "`impl Acquire`, `raw()` and COPY use sqlx's own connection, which would \
                               commit behind the agent's back";
         const ADVICE: &str = "begin a transaction, and pass `&mut *tx`";
-        match self.reset().await? {
-            Kind::Plain => {}
-            Kind::Ordinary => {
-                let message = format!("{REASON}; {ADVICE}, or run a migration on `pool.plain()`");
-                return Err(Error::Configuration(message).into());
-            }
-            _ => {
-                let (part, advice) = (REASON.to_owned(), ADVICE.to_owned());
-                return Err(Error::Statement { part, advice }.into());
-            }
+        if matches!(self.pool.kind(), Kind::Ordinary) {
+            let message = format!("{REASON}; {ADVICE}, or run a migration on `pool.plain()`");
+            return Error::Configuration(message);
         }
-        self.forget_session();
-        nesting::leave_now::<DB>(self.pooled.get()).await?;
-        Ok(self.pooled.get())
+        let (part, advice) = (REASON.to_owned(), ADVICE.to_owned());
+        Error::Statement { part, advice }
     }
 }
 

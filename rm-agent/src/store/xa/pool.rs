@@ -152,7 +152,7 @@ impl<DB: Concurrent> XaPool<DB> {
     }
 
     /// Begins a transaction: a branch of the current task's global transaction, or a plain local
-    /// transaction if there is none.
+    /// transaction if there is none. In a task that may have lost its transaction, it is read-only.
     ///
     /// # Errors
     /// Any error from [`check`](Self::check), or [`Error::NoConnection`] if no connection can be
