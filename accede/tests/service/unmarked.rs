@@ -2,7 +2,7 @@
 
 use accede::{
     Accede, AtPool,
-    agent::process::unmarked_writes,
+    agent::{process::describe_agent, suspend},
     job,
     message::{Message, Publish as _},
     propagate::CONTEXT_HEADER,
@@ -30,6 +30,13 @@ async fn start() -> Result<Accede> {
     let url = fresh_database().await?;
     schema::create(&url).await?;
     Ok(Accede::builder("hotel").postgres(url).start().await?)
+}
+
+fn assert_refusals_reported(count: u64) {
+    let report = describe_agent("hotel", None);
+    let mut fields = report.to_str().expect("ASCII").split('&');
+    let expected = format!("refused_writes={count}");
+    assert!(fields.any(|field| field == expected), "{report:?}");
 }
 
 /// Whether a task from `tokio::spawn` may insert this room.
@@ -76,13 +83,14 @@ async fn script_needs_neither_a_mark_nor_a_coordinator() -> Result<()> {
 async fn script() -> Result<()> {
     let pool = start().await?.pool();
     insert(&pool, "old").await?;
+    suspend(insert(&pool, "older")).await?;
     sqlx::raw_sql("TRUNCATE booking").execute(&pool).await?;
     assert!(spawned_insert(&pool, "sea").await);
     let mut tx = pool.begin().await?;
     tx.publish(Message::json("seeded", &1)?).await?;
     tx.commit().await?;
     assert_eq!(rooms(&pool).await?, ["sea"]);
-    assert_eq!(unmarked_writes(), 0);
+    assert_refusals_reported(0);
     Ok(())
 }
 
@@ -123,6 +131,6 @@ async fn server() -> Result<()> {
     job(insert(&pool, "d")).await?;
     assert!(run_job_and_fail(&pool).await.is_err());
     assert_eq!(rooms(&pool).await?, ["a", "b", "c", "d"]);
-    assert_eq!(unmarked_writes(), 3);
+    assert_refusals_reported(3);
     Ok(())
 }

@@ -106,7 +106,7 @@ async fn only_the_innermost_context_counts<D: Driver>(mut rig: Rig) -> Result<()
         refused_without_xid(context::suspend(add(3)).await)?;
         refused_without_xid(context::scope(Some(step), add(3)).await)?;
         // A failed local transaction leaves the connection usable.
-        let failing = vec![insert(3, 30), "SELECT 1 / 0".to_owned()];
+        let failing = vec!["SELECT 1".to_owned(), "SELECT 1 / 0".to_owned()];
         ensure!(driver.run(failing).await.is_err(), "it did not fail");
         add(3).await
     };

@@ -18,12 +18,12 @@ pub(super) async fn plain_transaction_registers_nothing_and_writes_no_undo_recor
     DB: TestDatabase,
 >() {
     let f = Fixture::<DB>::new(STOCK).await;
-    let mut tx = f.pool.begin().await.expect("begins");
+    let mut tx = f.pool.begin_plain().await.expect("begins");
     assert_eq!(tx.xid(), None);
     let update = "UPDATE stock SET count = count - 3 WHERE product = 1";
     assert_eq!(run(&mut tx, update).await.expect("updates"), 1);
     tx.commit().await.expect("commits");
-    run(&f.pool, update).await.expect("updates");
+    crate::local(run(&f.pool, update)).await.expect("updates");
     assert_eq!(f.stock().await[0], "1,4,a");
     assert!(f.registrar.events().is_empty());
     assert_eq!(f.undo_rows().await, 0);

@@ -49,7 +49,8 @@ async fn undo_each<DB: TestDatabase>(branches: &[&[&str]]) {
         plain.execute(FORUM).await;
         let mut tx = f.pool.begin_in(xid(number)).await.expect("begins");
         for sql in *statements {
-            let expected = run(&plain.pool, sql)
+            let expected = plain
+                .run_plain(sql)
                 .await
                 .map_err(|error| error.to_string());
             let done = run(&mut tx, sql).await;

@@ -171,6 +171,13 @@ impl<DB: TestDatabase> Fixture<DB> {
         DB::send(&mut connection, DB::adapt(sql)).await.map(drop)
     }
 
+    /// Runs a statement in a plain transaction, which waits for no global one.
+    pub(in crate::store) async fn run_plain(&self, sql: &str) -> Result<u64, sqlx::Error> {
+        let mut tx = self.pool.begin_plain().await?;
+        let rows = run(&mut tx, sql).await?;
+        tx.commit().await.map(|()| rows)
+    }
+
     /// Dumps a table for a byte-exact comparison.
     pub(in crate::store) async fn dump(&self, table: &str) -> Vec<String> {
         DB::dump(self.pool.plain(), table).await

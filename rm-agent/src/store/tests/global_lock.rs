@@ -11,7 +11,7 @@ use super::{
     xa::Server,
     xid,
 };
-use crate::{Error, RefusalCode, global_lock, global_lock_within, is_retryable};
+use crate::{Error, RefusalCode, global_lock, global_lock_within, is_retryable, job};
 
 const STOCK: &str = "
 CREATE TABLE stock (product INTEGER PRIMARY KEY, count BIGINT NOT NULL);
@@ -67,8 +67,8 @@ pub(super) async fn checked_locking_read_is_refused_while_its_rows_can_be_undone
     f.branch(xid(1), &[TAKE]).await.expect("commits");
     let seen = global_lock(run(&f.pool, READ)).await;
     assert!(is_held(&seen.expect_err("held")));
-    // A read outside a `global_lock` scope is not checked, and sees the undecided row.
-    run(&f.pool, READ).await.expect("reads");
+    // A plain transaction is not checked, and sees the undecided row.
+    f.run_plain(READ).await.expect("reads");
     f.registrar.end(xid(1));
     let seen = global_lock(run(&f.pool, READ)).await;
     seen.expect("free");
@@ -104,11 +104,11 @@ pub(super) async fn global_lock_skips_plain_transactions_spawned_tasks_and_branc
         run(&mut plain, TAKE).await?;
         plain.commit().await?;
         let pool = f.pool.clone();
-        let elsewhere = tokio::spawn(async move { run(&pool, TAKE).await });
+        let elsewhere = tokio::spawn(job(async move { run(&pool, TAKE).await }));
         elsewhere.await.expect("ran")
     });
     unchecked.await.expect("unchecked writes succeed");
-    run(&f.pool, TAKE)
+    job(run(&f.pool, TAKE))
         .await
         .expect("a write outside the scope succeeds");
     assert_eq!(f.registrar.take_events(), []);
@@ -178,7 +178,7 @@ pub(super) async fn canceled_lock_check_rolls_back_the_write<DB: TestDatabase>()
     f.registrar.waiting.notified().await;
     taking.abort();
     taking.await.expect_err("aborted");
-    run(&f.pool, TAKE).await.expect("unlocked");
+    job(run(&f.pool, TAKE)).await.expect("unlocked");
     assert_eq!(f.registrar.take_events(), [Event::DroppedOutside]);
     assert_eq!(f.left().await, [99, 100]);
 }

@@ -140,9 +140,9 @@ pub(super) async fn an_acquired_connection_continues_after_a_read_canceled_at_an
 >() {
     let f = Fixture::<DB>::new(STOCK).await;
     at_every_poll(async |times| {
-        let mut connection = f.pool.acquire().await.expect("a connection");
-        let read = polled(times, run(&mut *connection, &new_read(times, 2))).await;
-        let result = run(&mut *connection, FIRST).await.map(drop);
+        let mut connection = crate::local(f.pool.acquire()).await.expect("a connection");
+        let read = crate::local(polled(times, run(&mut *connection, &new_read(times, 2)))).await;
+        let result = crate::local(run(&mut *connection, FIRST)).await.map(drop);
         drop(connection);
         check_and_reset(&f, &result).await;
         (read.is_none(), result)

@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use accede_link::context::{TransactionContext, scope, suspend};
+use accede_link::context::{TransactionContext, local, scope};
 use accede_proto::{
     Xid,
     v1::{StepOrder, StepOutput},
@@ -344,11 +344,13 @@ pub(super) async fn saga_step_write_outside_its_own_transaction_is_refused<DB: T
         "{text}"
     );
     // A step may still read through the pool, and may write outside the global transaction with
-    // `suspend`.
+    // `local`.
     let free = "SELECT free FROM account WHERE id = 1";
     scope(step, run(&f.pool, free)).await.expect("read");
     assert_eq!(f.number(free).await, 100);
-    let outside = suspend(run(&f.pool, write));
-    scope(step, outside).await.expect("a plain write succeeds");
+    let outside = local(run(&f.pool, write));
+    scope(step, outside)
+        .await
+        .expect("an ordinary write succeeds");
     assert_eq!(f.number(free).await, 95);
 }

@@ -106,10 +106,8 @@ async fn ten_nested_functions_fit_on_the_default_stack_behind_all_layers() -> Re
         .layer(LocalIncomingXidLayer)
         .with_state(shop.clone());
     assert_eq!(send(&app, "/".to_owned()).await?, StatusCode::OK);
-    let app = app.layer(TransactionLayer::new(
-        shop.client.clone(),
-        Options::new("gateway"),
-    ));
+    let gateway = TransactionLayer::new(shop.client.clone(), Options::new("gateway"));
+    let app = app.layer(gateway.keys_without_database());
     assert_eq!(send(&app, "/?again".to_owned()).await?, StatusCode::OK);
     assert_eq!(shop.count().await?, 22);
     service.shutdown().await

@@ -64,7 +64,8 @@ macro_rules! on_each_database {
             }).await??;
             assert_eq!(n(&pool).await, 1);
             service.commit(query(ADD).execute(&mut *connection)).await??;
-            let mut tx = Acquire::begin(&mut *connection).await?;
+            assert!(is_refused(Acquire::begin(&mut *connection).await, "begin a transaction"));
+            let mut tx = connection.begin().await?;
             query(ADD).execute(&mut *tx).await?;
             tx.commit().await?;
             connection.publish(Message::new("counted", "3")).await?;
@@ -87,7 +88,8 @@ macro_rules! on_each_database {
             work().await?;
             service.rollback(work()).await??;
             assert_eq!(n(&pool).await, 1);
-            assert!(is_refused(service.pool.begin_with("BEGIN; DELETE FROM stock").await, "DELETE"));
+            let hidden = service.rollback(service.pool.begin_with("BEGIN; DELETE FROM stock")).await?;
+            assert!(is_refused(hidden, "DELETE"));
             service.shutdown().await
         }
 

@@ -2,7 +2,10 @@
 
 use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 
-use accede_link::propagate::{CALL_HEADER, IncomingXidLayer, ROLLBACK_ONLY_HEADER, XID_HEADER};
+use accede_link::{
+    context::{self, part::Written},
+    propagate::{CALL_HEADER, IncomingXidLayer, ROLLBACK_ONLY_HEADER, XID_HEADER},
+};
 use accede_proto::v1::{BeginRequest, transactions_client::TransactionsClient};
 use accede_test_servers::free_port;
 use accede_tests::daemon::Daemon;
@@ -38,7 +41,11 @@ async fn layer_without_a_session_connects_by_itself() -> Result<()> {
 }
 
 async fn repeat_calls(coordinator: String) -> Result<()> {
-    let take = put(async || RUNS.fetch_add(1, Relaxed).to_string());
+    let take = put(async || {
+        // A request without a write could be repeated.
+        context::current().inspect(|it| it.note_written(Written::Yes));
+        RUNS.fetch_add(1, Relaxed).to_string()
+    });
     // A second layer must not take the first one's permission for a repeat.
     let routes = Router::new().route("/take", take).layer(IncomingXidLayer);
     let listener = TcpListener::bind("127.0.0.1:0").await?;

@@ -10,13 +10,14 @@ use sqlx::{AssertSqlSafe, Database, Executor, MySqlPool, PgPool, Pool, SqlitePoo
 
 use crate::other_roles::schema;
 
-const SECTIONS: [&str; 6] = [
+const SECTIONS: [&str; 7] = [
     "From 30e0147",
     "From 9a19cc0",
     "From 74c5d9c8",
     "From f6d5d474",
     "From c7f6c48f",
     "From 892e7a53",
+    "From 76c53d08",
 ];
 
 /// Applies the migrations of one release after the other. `releases` has the last migration of each

@@ -42,11 +42,12 @@ async fn a_branch_runs_again_when_a_row_has_changed_since_it_was_read() {
             })
         });
         let result = match outside {
-            true => work.await,
+            true => crate::local(work).await,
             false => inside(xid(1), work).await,
         };
         result.expect("the second attempt reads the new row");
         assert_eq!(attempts.load(Relaxed), 2);
+        f.registrar.release();
     }
     let count: i32 = sqlx::query_scalar("SELECT count FROM stock")
         .fetch_one(f.pool.plain())

@@ -202,7 +202,9 @@ async fn standalone_write_commits_regardless_of_global_variables() {
                 }
                 written += 1;
                 let insert = sqlx::query("INSERT INTO t VALUES (?)").bind(written);
-                insert.execute(pool).await.expect("acknowledged");
+                crate::local(insert.execute(pool))
+                    .await
+                    .expect("acknowledged");
                 let found = f.number("SELECT COUNT(*) FROM t").await;
                 assert_eq!(found, written, "{global}, after {earlier}");
             }

@@ -174,7 +174,7 @@ async fn xa_refuses_writes_to_non_transactional_tables() {
     g.commit(1).await.expect("committed");
     assert_eq!(g.stock().await, ["1,10", "2,5"]);
     // Outside a global transaction, the application may write to the table.
-    let mut tx = g.xa.begin().await.expect("begins");
+    let mut tx = crate::local(g.xa.begin()).await.expect("begins");
     run(&mut tx, "INSERT INTO loose VALUES (1)")
         .await
         .expect("plain");
@@ -307,7 +307,7 @@ async fn session_settings_are_restored_after_branch_commits() {
     g.open(1).await;
     let ended = g.end_with_retries(&g.f.pool, 1, End::CommitOnePhase).await;
     assert_eq!(ended, Ok(Ended::Finished));
-    let mut tx = g.xa.begin().await.expect("its connection");
+    let mut tx = crate::local(g.xa.begin()).await.expect("its connection");
     let after: String = sqlx::query_scalar(settings)
         .fetch_one(&mut tx)
         .await

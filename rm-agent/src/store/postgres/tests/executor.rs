@@ -146,22 +146,22 @@ async fn a_connection_that_died_in_the_pool_is_replaced() {
 }
 
 #[tokio::test]
-async fn transaction_outside_global_one_behaves_as_in_sqlx() {
+async fn plain_transaction_behaves_as_in_sqlx() {
     let f = Fixture::new(STOCK).await;
-    let mut tx = f.pool.begin().await.expect("begin");
+    let mut tx = f.pool.begin_plain().await.expect("begin");
     assert_eq!(tx.xid(), None);
     sqlx::raw_sql("SAVEPOINT a; UPDATE stock SET count = 0; ROLLBACK TO a; DELETE FROM stock WHERE product = 1")
         .execute(&mut tx)
         .await
         .expect("untouched");
     tx.commit().await.expect("commit");
-    let mut tx = f.pool.begin().await.expect("begin");
+    let mut tx = f.pool.begin_plain().await.expect("begin");
     sqlx::query("DELETE FROM stock")
         .execute(&mut tx)
         .await
         .expect("untouched");
     drop(tx);
-    let mut tx = f.pool.begin().await.expect("begin");
+    let mut tx = f.pool.begin_plain().await.expect("begin");
     sqlx::query("DELETE FROM stock")
         .execute(&mut tx)
         .await

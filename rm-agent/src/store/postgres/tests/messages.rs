@@ -28,7 +28,7 @@ async fn special_characters_and_order_of_messages_are_preserved() {
         "Grüße 表\\'",
         "$1\n$$",
     ];
-    let mut tx = f.pool.begin().await.unwrap();
+    let mut tx = f.pool.begin_plain().await.unwrap();
     let odd = sqlx::raw_sql("SET LOCAL standard_conforming_strings = off");
     odd.execute(&mut tx).await.unwrap();
     // The third message is too large to be deferred until the COMMIT.
@@ -55,7 +55,7 @@ async fn special_characters_and_order_of_messages_are_preserved() {
 #[tokio::test]
 async fn savepoint_rollback_discards_only_its_own_messages() {
     let f = Fixture::new(TABLE).await;
-    let mut tx = f.pool.begin().await.unwrap();
+    let mut tx = f.pool.begin_plain().await.unwrap();
     tx.publish(Message::new("first", "")).await.unwrap();
     let mut part = tx.begin().await.unwrap();
     part.publish(Message::new("gone", "")).await.unwrap();
@@ -80,7 +80,7 @@ async fn no_row_is_committed_without_its_message() {
     )
     .await;
     for topic in ["refused", "cancelled", "sound"] {
-        let mut tx = f.pool.begin().await.unwrap();
+        let mut tx = f.pool.begin_plain().await.unwrap();
         sqlx::raw_sql("INSERT INTO t VALUES (1)")
             .execute(&mut tx)
             .await

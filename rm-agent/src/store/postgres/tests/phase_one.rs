@@ -160,11 +160,11 @@ async fn branch_costs_three_round_trips_and_one_registration() {
     assert_eq!(network.take_trips(), 3 + release);
     assert_eq!(f.registrar.take_events().len(), 2, "registered and done");
 
-    // Outside a global transaction, the round trips are the same as with plain sqlx.
+    // A plain transaction takes the same round trips as with sqlx.
     let plain = |number: i64| {
         let pool = &pool;
         async move {
-            let mut tx = pool.begin().await.expect("begin");
+            let mut tx = pool.begin_plain().await.expect("begin");
             sqlx::query(update)
                 .bind(number)
                 .execute(&mut tx)
@@ -179,13 +179,6 @@ async fn branch_costs_three_round_trips_and_one_registration() {
     plain(1).await;
     settled(&pool).await;
     assert_eq!(network.take_trips(), 3 + release);
-    sqlx::query(update)
-        .bind(1_i64)
-        .execute(&pool)
-        .await
-        .expect("runs on the pool");
-    settled(&pool).await;
-    assert_eq!(network.take_trips(), 1 + release);
     assert!(f.registrar.take_events().is_empty());
 
     // A statement executed on the pool is its own branch, with the same number of round trips.

@@ -138,14 +138,16 @@ async fn allowed_triggers_and_functions_are_not_refused() {
 }
 
 #[tokio::test]
-async fn outside_a_global_transaction_nothing_is_refused() {
+async fn ordinary_work_is_never_refused() {
     let f = Fixture::new(TABLES).await;
     for sql in [
         "INSERT INTO no_key VALUES (1)",
         "TRUNCATE no_key",
         "CREATE TABLE x (a int)",
     ] {
-        sqlx::query(sql).execute(&f.pool).await.expect("untouched");
+        crate::local(sqlx::query(sql).execute(&f.pool))
+            .await
+            .expect("untouched");
         let mut tx = f.pool.begin_plain().await.expect("begin");
         let _ = sqlx::query(sql).execute(&mut tx).await;
         tx.rollback().await.expect("rollback");

@@ -91,7 +91,11 @@ async fn messages_and_their_duplicates_wait_for_the_standby() {
         .await
         .expect("written");
     tx.commit().await.expect("commits");
-    assert!(f.pool.note_in_branch(id, "mail").await.expect("is new"));
+    assert!(
+        crate::local(f.pool.note_in_branch(id, "mail"))
+            .await
+            .expect("is new")
+    );
 
     let mut tx = f.pool.begin_step(SOON).await.expect("begins");
     let release = async {
@@ -102,7 +106,7 @@ async fn messages_and_their_duplicates_wait_for_the_standby() {
     let (read, is_new, is_new_in_branch, ()) = tokio::join!(
         f.pool.read(9, &[]),
         f.pool.receive(&mut tx, id, "mail"),
-        f.pool.note_in_branch(id, "mail"),
+        crate::local(f.pool.note_in_branch(id, "mail")),
         release
     );
     assert_eq!(read.expect("is read").len(), 1);

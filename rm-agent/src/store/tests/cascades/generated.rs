@@ -5,7 +5,7 @@
 
 use std::{collections::BTreeSet, fmt::Write as _};
 
-use super::super::{Fixture, TestDatabase, random::Random, run, xid};
+use super::super::{Fixture, TestDatabase, random::Random, xid};
 use crate::{
     Error,
     registrar::LockKey,
@@ -157,7 +157,7 @@ impl Case {
         let locks = f.registrar.last().expect("it registered").row_locks;
         let mut disturbed = false;
         if let Some(sql) = &self.beside {
-            disturbed = run(&f.pool, sql).await.is_ok_and(|rows| rows > 0);
+            disturbed = f.run_plain(sql).await.is_ok_and(|rows| rows > 0);
         }
         let found = f.dumps(&TABLES).await;
         match f.roll_back(xid, 1).await {

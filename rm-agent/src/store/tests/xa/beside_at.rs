@@ -117,9 +117,9 @@ pub(in crate::store::tests) async fn xa_beside_at_prepares_locking_reads_but_not
     g.prepare_beside_at(1, lock).await.expect("prepared");
     assert_eq!(g.prepared().await, 1);
     g.roll_back(1).await.expect("rolled back");
-    // Outside a global transaction, this begins a plain local transaction.
+    // Outside a global transaction, this begins ordinary work.
     g.f.registrar.take_events();
-    let mut tx = g.xa.begin_beside_at().await.expect("begins");
+    let mut tx = crate::local(g.xa.begin_beside_at()).await.expect("begins");
     run(&mut tx, TAKE).await.expect("taken");
     tx.commit().await.expect("committed");
     assert!(g.f.registrar.take_events().is_empty());

@@ -175,7 +175,7 @@ pub(in crate::store::tests) async fn xa_transaction_outside_a_global_transaction
     DB: Server,
 >() {
     let g = XaFixture::<DB>::new().await;
-    let mut tx = g.xa.begin().await.expect("begins");
+    let mut tx = crate::local(g.xa.begin()).await.expect("begins");
     assert_eq!(tx.xid(), None);
     run(&mut tx, TAKE).await.expect("updates");
     let error = sqlx::raw_sql("COMMIT").execute(&mut tx).await;

@@ -55,6 +55,7 @@ impl Edge {
             (StatusCode::from_u16(status).expect("a status"), kind, body)
         };
         let layer = TransactionLayer::new(fixture.client.clone(), Options::new("edge"));
+        let layer = layer.keys_without_database();
         let routes = Router::new().route("/{status}", any(handle)).layer(layer);
         let listener = TcpListener::bind("127.0.0.1:0").await?;
         let url = format!("http://{}", listener.local_addr()?);

@@ -52,7 +52,8 @@ impl Processes {
         let serves = until(async || Ok(TcpStream::connect(&listen).await?));
         serves.await.expect("the coordinator listens");
         let flags = ["--listen", &address, "--coordinator", &coordinator];
-        processes.spawn(&[&["proxy", url][..], &flags].concat());
+        // The sessions' settings are one text with an executable comment, which could hide a write.
+        processes.spawn(&[&["proxy", url, "--require-transaction=false"][..], &flags].concat());
         let serves = until(async || Ok(TcpStream::connect(&address).await?));
         serves.await.expect("the proxy listens");
         processes
