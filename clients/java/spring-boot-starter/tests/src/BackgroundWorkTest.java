@@ -14,7 +14,6 @@ import java.util.ArrayList;
 import java.util.List;
 import java.util.Map;
 import java.util.Optional;
-import java.util.concurrent.Callable;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CountDownLatch;
 import java.util.concurrent.ExecutionException;
@@ -51,6 +50,7 @@ import org.springframework.scheduling.concurrent.ThreadPoolTaskExecutor;
 import org.springframework.scheduling.concurrent.ThreadPoolTaskScheduler;
 import org.springframework.transaction.support.TransactionTemplate;
 
+/** The thread that has started an application here counts as a job, because nothing says that the start is over. */
 class BackgroundWorkTest {
     private final Customers rows = new Customers(2, true);
     private final AnnotationConfigApplicationContext app = new AnnotationConfigApplicationContext();
@@ -179,11 +179,6 @@ class BackgroundWorkTest {
         return new JdbcTemplate(app.getBean("pool", DataSource.class)).update(Customers.INSERT, rows.email(name));
     }
 
-    /** The thread that has started the application counts as a job, because nothing says that the start is over. */
-    private static <T> T inNewThread(Callable<T> work) throws Exception {
-        return Support.inNewThread(work);
-    }
-
     @Test
     void eachExecutorBeanCarriesItsCallersContext() throws Exception {
         start(Pools.class);
@@ -192,9 +187,10 @@ class BackgroundWorkTest {
         for (String name : executors.keySet()) {
             Executor executor = executors.get(name);
             Support.rollBack(() -> CompletableFuture.runAsync(() -> insert("undone " + name), executor).get());
-            inNewThread(() -> XidContext.local(() -> CompletableFuture.runAsync(() -> insert(name), executor).get()));
+            Support.inNewThread(
+                    () -> XidContext.local(() -> CompletableFuture.runAsync(() -> insert(name), executor).get()));
             Support.assertSqlState("0A000",
-                    () -> inNewThread(() -> CompletableFuture.runAsync(() -> insert("lost"), executor).get()));
+                    () -> Support.inNewThread(() -> CompletableFuture.runAsync(() -> insert("lost"), executor).get()));
         }
         Support.rollBack(() -> {
             app.getBean("jdk", ThreadPoolExecutor.class).invokeAll(List.of(() -> insert("all"))).get(0).get();
@@ -253,7 +249,7 @@ class BackgroundWorkTest {
             return () -> jdbc.update(Customers.INSERT, rows.email("flushed"));
         });
         start();
-        inNewThread(Executors.callable(app::close));
+        Support.inNewThread(Executors.callable(app::close));
         rows.expect("flushed");
     }
 
@@ -325,7 +321,7 @@ class BackgroundWorkTest {
         var direct = new Job(() -> insert("direct " + Thread.currentThread().getName()));
         Support.rollBack(() -> {
             direct.run();
-            Support.assertSqlState("0A000", () -> inNewThread(Executors.callable(direct::run)));
+            Support.assertSqlState("0A000", () -> Support.inNewThread(Executors.callable(direct::run)));
         });
         rows.expect("job", "its task");
     }
@@ -335,7 +331,7 @@ class BackgroundWorkTest {
         start(Audit.class);
         var audit = app.getBean(Audit.class);
         Support.rollBack(() -> audit.record(() -> insert("audit")));
-        inNewThread(Executors.callable(() -> audit.record(() -> insert("thread"))));
+        Support.inNewThread(Executors.callable(() -> audit.record(() -> insert("thread"))));
         rows.expect("audit", "thread");
     }
 

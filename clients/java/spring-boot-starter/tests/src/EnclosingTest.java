@@ -20,12 +20,12 @@ class EnclosingTest {
     private ConfigurableApplicationContext app;
 
     @Test
-    void callIsRefusedOnlyAfterAnEnclosingWriteInAtMode() throws Exception {
+    void callIsRefusedInAnEnclosingTransactionInAtMode() throws Exception {
         check("ACCEDE_TEST_PROXY_URL", new Customers(1, true));
     }
 
     @Test
-    void callIsRefusedOnlyAfterAnEnclosingWriteInHeldMode() throws Exception {
+    void callIsRefusedInAnEnclosingTransactionInHeldMode() throws Exception {
         check("ACCEDE_TEST_HELD_URL", Customers.held(1, true));
     }
 
@@ -53,9 +53,7 @@ class EnclosingTest {
                 });
                 enclosing(() -> {
                     read.run();
-                    call.run();
-                    global(() -> List.of(read, action).forEach(Runnable::run));
-                    call.run();
+                    assertRefused(call);
                 });
             }
             global(() -> inSpring(() -> {

@@ -96,10 +96,10 @@ class HeldStarterTest {
         Support.ACCEDE.transaction("reads", () -> {
             inNewTransaction(false, () -> save("before"));
             inNewTransaction(true, () -> assertEquals(1, count()));
-            Support.assertSqlState("25006", () -> inNewTransaction(true,
-                    () -> app.getBean(JdbcTemplate.class).update(Customers.INSERT, rows.email("refused"))));
             inNewTransaction(false, () -> save("after"));
         });
+        Support.rollBack(() -> Support.assertSqlState("25006", () -> inNewTransaction(true,
+                () -> app.getBean(JdbcTemplate.class).update(Customers.INSERT, rows.email("refused")))));
         rows.expect("before", "after");
     }
 

@@ -25,6 +25,7 @@ import java.net.ConnectException;
 import java.time.Duration;
 import java.util.ArrayList;
 import java.util.List;
+import java.util.Map;
 import java.util.Objects;
 import java.util.Set;
 import java.util.concurrent.Callable;
@@ -172,13 +173,10 @@ class StarterTest {
             insert("undone");
             TransactionAspectSupport.currentTransactionStatus().setRollbackOnly();
         }));
-        // An exception tells its caller, who may try again.
+        // An exception tells its caller, who may go on if no write was lost.
         Support.ACCEDE.transaction("recovers", () -> {
-            assertThrows(DuplicateKeyException.class, () -> inLocalTransaction(() -> {
-                insert("twice");
-                insert("twice");
-            }));
             insert("kept");
+            assertThrows(DuplicateKeyException.class, () -> inLocalTransaction(() -> insert("kept")));
         });
         rows.expect("kept");
     }
@@ -254,10 +252,10 @@ class StarterTest {
     void asyncMethodJoinsWhileItIsAwaited() throws Exception {
         Support.rollBack(() -> orders.later(() -> insert("undone")).get());
         var release = new CountDownLatch(1);
-        var late = Support.ACCEDE.transaction("detaches", () -> orders.later(() -> {
+        var late = Support.ACCEDE.transaction("detaches", () -> List.of(orders.later(() -> {
             release.await();
             return insert("late");
-        }));
+        }))).get(0);
         release.countDown();
         late.get();
         assertNull(orders.later(Support::xid).get());
@@ -455,7 +453,9 @@ class StarterTest {
                     if (!isUp.getAndSet(true)) {
                         throw new ConnectException();
                     }
-                    return Response.builder().request(request).status(204).build();
+                    return Response.builder().request(request).status(204).headers(Map.of(
+                            "x-accede-joined", request.headers().get(Xid.HEADER),
+                            "x-accede-call", request.headers().get("x-accede-call"))).build();
                 }).target(Stock.class, PEER.url(""));
         Support.ACCEDE.transaction("retries", () -> stock.take("tea"));
     }

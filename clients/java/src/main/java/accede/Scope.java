@@ -55,7 +55,7 @@ final class Scope {
     private Scope enclosing;
     private Mark mark = Mark.NONE;
     /** Whether this is local only by default, and its reads must not wait while its request is running. */
-    private boolean isHurried;
+    private boolean mustNotWait;
     private Runnable onEndOfRequest = () -> { };
     private boolean hasWritten;
     /** Whether a commit hook was registered after the scope had finished, as in a released stream. */
@@ -102,10 +102,10 @@ final class Scope {
         return scope;
     }
 
-    static Scope ofOrdinaryRequest(Accede client, boolean isHurried) {
+    static Scope ofOrdinaryRequest(Accede client, boolean mustNotWait) {
         Scope scope = outside(Mark.IMPLIED, client);
         scope.isRequestRunning = true;
-        scope.isHurried = isHurried;
+        scope.mustNotWait = mustNotWait;
         return scope;
     }
 
@@ -138,7 +138,7 @@ final class Scope {
 
     /** Whether reads may wait for undecided writers. Inside a transaction, local ones would wait for their own XID. */
     boolean readsWait() {
-        return enclosing == null ? !isHurried || !isRequestRunning : enclosing.isOver();
+        return enclosing == null ? !mustNotWait || !isRequestRunning : enclosing.isOver();
     }
 
     /** Whether the current thread makes ordinary writes in this scope. */

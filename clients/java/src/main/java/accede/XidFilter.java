@@ -55,7 +55,7 @@ public final class XidFilter implements Filter {
         return localByDefault(true);
     }
 
-    /** Returns a copy with that option on or off. It is on by default. Off, such a request cannot write. */
+    /** Returns a copy with that option on or off. It is on by default. Off, such a request is unmarked. */
     public XidFilter localByDefault(boolean isOn) {
         return new XidFilter(admission.localByDefault(isOn));
     }

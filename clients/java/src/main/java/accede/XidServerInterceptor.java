@@ -46,7 +46,7 @@ public final class XidServerInterceptor implements ServerInterceptor {
         return localByDefault(true);
     }
 
-    /** Returns a copy with that option on or off. It is on by default. Off, such a call cannot write. */
+    /** Returns a copy with that option on or off. It is on by default. Off, such a call is unmarked. */
     public XidServerInterceptor localByDefault(boolean isOn) {
         return new XidServerInterceptor(admission.localByDefault(isOn));
     }

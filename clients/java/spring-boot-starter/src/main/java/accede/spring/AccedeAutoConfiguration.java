@@ -12,13 +12,11 @@ import java.lang.System.Logger.Level;
 import org.springframework.aop.Advisor;
 import org.springframework.aop.config.AopConfigUtils;
 import org.springframework.beans.factory.ObjectProvider;
-import org.springframework.beans.factory.annotation.Qualifier;
 import org.springframework.beans.factory.annotation.Value;
 import org.springframework.beans.factory.config.BeanDefinition;
 import org.springframework.beans.factory.config.ConfigurableListableBeanFactory;
 import org.springframework.beans.factory.support.BeanDefinitionRegistry;
 import org.springframework.boot.autoconfigure.AutoConfiguration;
-import org.springframework.boot.autoconfigure.condition.ConditionalOnBean;
 import org.springframework.boot.autoconfigure.condition.ConditionalOnClass;
 import org.springframework.boot.autoconfigure.condition.ConditionalOnMissingBean;
 import org.springframework.boot.autoconfigure.condition.ConditionalOnProperty;
@@ -176,23 +174,34 @@ public final class AccedeAutoConfiguration {
         private static final int ORDER = Ordered.HIGHEST_PRECEDENCE + 10;
 
         @Bean
-        @ConditionalOnMissingBean(value = XidFilter.class, parameterizedContainer = FilterRegistrationBean.class)
+        @ConditionalOnProperty("accede.actions.url")
+        FilterRegistrationBean<ActionFilter> accedeActionFilter(Actions actions, Environment environment) {
+            var filter = new ActionFilter(actions, AccedeProperties.of(environment).actions());
+            var bean = new FilterRegistrationBean<>(filter);
+            bean.setOrder(ORDER - 1);
+            return bean;
+        }
+    }
+
+    /** An application's own filter gets no vanguard, because it may leave out requests that have an XID. */
+    @Configuration(proxyBeanMethods = false)
+    @ConditionalOnWebApplication(type = ConditionalOnWebApplication.Type.SERVLET)
+    @ConditionalOnMissingBean(value = XidFilter.class, parameterizedContainer = FilterRegistrationBean.class)
+    static class Filters {
+        @Bean
         FilterRegistrationBean<XidFilter> accedeFilter(Accede accede, Environment environment) {
             var settings = AccedeProperties.of(environment);
             XidFilter filter = (settings.strict() ? XidFilter.strict() : new XidFilter()).client(accede);
             var bean = new FilterRegistrationBean<>(filter.localByDefault(settings.localByDefault()));
             bean.setDispatcherTypes(DispatcherType.REQUEST, DispatcherType.ASYNC, DispatcherType.ERROR);
-            bean.setOrder(ORDER);
+            bean.setOrder(Servlets.ORDER);
             return bean;
         }
 
-        /** Not beside an application's own filter, which may leave out requests that have an XID. */
         @Bean
-        @ConditionalOnBean(name = "accedeFilter")
-        FilterRegistrationBean<Filter> accedeVanguard(
-                @Qualifier("accedeFilter") FilterRegistrationBean<XidFilter> own) {
+        FilterRegistrationBean<Filter> accedeVanguard(FilterRegistrationBean<XidFilter> accedeFilter) {
             var bean = new First();
-            bean.setFilter(own.getFilter().vanguard());
+            bean.setFilter(accedeFilter.getFilter().vanguard());
             bean.setDispatcherTypes(DispatcherType.REQUEST, DispatcherType.ASYNC, DispatcherType.ERROR);
             bean.setOrder(Ordered.HIGHEST_PRECEDENCE);
             return bean;
@@ -200,15 +209,6 @@ public final class AccedeAutoConfiguration {
 
         /** Precedes even the filters that have the highest precedence. */
         private static final class First extends FilterRegistrationBean<Filter> implements PriorityOrdered {
-        }
-
-        @Bean
-        @ConditionalOnProperty("accede.actions.url")
-        FilterRegistrationBean<ActionFilter> accedeActionFilter(Actions actions, Environment environment) {
-            var filter = new ActionFilter(actions, AccedeProperties.of(environment).actions());
-            var bean = new FilterRegistrationBean<>(filter);
-            bean.setOrder(ORDER - 1);
-            return bean;
         }
     }
 
