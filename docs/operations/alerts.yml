@@ -65,6 +65,14 @@ groups:
           summary: "A database has probably lost branches of committed transactions, in a failover or a restore."
           action: "search the coordinator's log for: no undo record; see docs/operations/troubleshooting.md"
           console: /console/participants
+      - alert: AccedeWritesRefused
+        expr: increase(accede_refused_writes_total[10m]) > 0
+        for: 0m
+        labels: { severity: warning }
+        annotations:
+          summary: "Writes are refused because they have neither an XID nor a mark, so some work is not being done."
+          action: "accede status names the process, and its log names the table"
+          console: /console/participants
       - alert: AccedeOrphans
         expr: accede_orphans > 0
         for: 0m

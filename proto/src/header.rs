@@ -13,7 +13,7 @@ pub const LINEARIZABLE: &str = "linearizable";
 /// In the response to a local read: how stale the state is, in milliseconds. Absent if the member
 /// has had no contact with a leader since it started.
 pub const AGE_MS: &str = "accede-age-ms";
-/// In a client's request: its name, version and safety level, encoded as a form.
+/// In a client's request: its name, its version and what it has opted out of, encoded as a form.
 pub const PROCESS: &str = "accede-process";
 /// In the request that opens a transaction session: the highest XID whose begin the client may have
 /// sent before without an acknowledgment, in decimal, or 0.

@@ -5,8 +5,6 @@
 //! changing those files, run `./dev bless` to regenerate the code.
 
 pub mod callback;
-#[doc(hidden)]
-pub mod checks;
 pub mod cloud_event;
 #[doc(hidden)]
 pub mod effects;

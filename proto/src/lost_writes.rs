@@ -6,6 +6,9 @@
 
 use crate::uncommitted::{Rollback, Uncommitted};
 
+/// Starts the reason for rolling back a transaction that would commit without some of its writes.
+pub const LOST_WRITES: &str = "writes were lost: ";
+
 /// The kind of an error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Cause {
@@ -47,19 +50,10 @@ impl Verdict {
         matches!(self, Self::Discarded | Self::DiscardedAfterMiss)
     }
 
-    /// If false, the application has seen a statement fail, and may have made up for that.
-    #[must_use]
-    pub fn is_certain(self) -> bool {
-        !matches!(self, Self::WriteFailed | Self::FailedAfterWrite)
-    }
-
-    /// Whether the application knows that nothing has committed, and so can repeat the writes.
+    /// Whether a later local transaction can make up for the loss, by repeating the writes.
     #[must_use]
     pub fn is_repeatable(self) -> bool {
-        matches!(
-            self,
-            Self::DiscardedAfterMiss | Self::CommitFailed | Self::Disconnected
-        )
+        self == Self::DiscardedAfterMiss
     }
 }
 

@@ -51,8 +51,7 @@ pub fn check_postgres(version: &str) -> Result<(), TooOld> {
 /// Checks the result of `VERSION()` on MySQL or MariaDB.
 ///
 /// # Errors
-/// If the server is too old. Releases have promised MariaDB 10.6, so the versions from there on
-/// get only a warning, unless the environment has `ACCEDE_CHECKS=all`.
+/// If the server is too old.
 pub fn check_mysql(version: &str) -> Result<(), TooOld> {
     if !version.contains("MariaDB") {
         // The first version that detaches a prepared XA transaction from its session.
@@ -60,13 +59,7 @@ pub fn check_mysql(version: &str) -> Result<(), TooOld> {
     }
     // MariaDB 10 has this prefix in its handshake, and some proxies repeat it.
     let version = version.strip_prefix("5.5.5-").unwrap_or(version);
-    match check("MariaDB", version, "10.11") {
-        Err(old) if !crate::checks::are_on() && numbers(version) >= numbers("10.6") => {
-            old.warn();
-            Ok(())
-        }
-        checked => checked,
-    }
+    check("MariaDB", version, "10.11")
 }
 
 fn check(product: &'static str, found: &str, oldest: &'static str) -> Result<(), TooOld> {
@@ -102,7 +95,7 @@ mod tests {
             ("8.0.40+build1", true),
             ("8.4.0", true),
             ("9.7.4-2", true),
-            ("10.5.27-MariaDB", false),
+            ("10.10.7-MariaDB", false),
             ("10.11.2-MariaDB", true),
             ("5.5.5-10.11.6-MariaDB-log", true),
             ("11.4.2-MariaDB-ubu2404", true),

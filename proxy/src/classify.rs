@@ -4,8 +4,12 @@
 #[cfg(test)]
 mod tests;
 
-use accede_proxy_wire::{ErrorResponse, Scope, Search, Statement, codes, held::Kind};
+use accede_proxy_wire::{
+    ErrorResponse, Scope, Search, Statement, codes,
+    held::{Kind, Part},
+};
 use accede_rm_agent::proxied::{Body, Mode, Token, Tokens, is_irreversible};
+use bytes::Bytes;
 
 use crate::{
     statements::{self, Scanned, control},
@@ -33,8 +37,8 @@ impl Classifier {
         }
     }
 
-    /// Classifies a text. Also returns whether it writes in a way that the server would allow despite
-    /// `SET LOCAL accede.xid = required`: with TRUNCATE, or after RESET ALL.
+    /// Classifies a text. Also returns whether it writes after RESET ALL, which lifts
+    /// `SET LOCAL accede.xid = required`.
     pub(crate) fn read(&self, sql: &[u8]) -> (Statement, bool) {
         self.known.get_or_read(sql, || read(sql, self.mode))
     }
@@ -46,6 +50,20 @@ pub fn classify(sql: &[u8], mode: Mode) -> Statement {
     read(sql, mode).0
 }
 
+/// Cuts a text before and after each statement that begins or ends a transaction, or a part of one.
+pub(crate) fn split_script(sql: &Bytes) -> Vec<Bytes> {
+    let stands_alone = |part: &Part| {
+        matches!(
+            part.like.kind,
+            Kind::Begin(_) | Kind::End { .. } | Kind::RollbackTo(_)
+        )
+    };
+    let statements = crate::split(sql, false);
+    let parts = statements.chunk_by(|one, next| !stands_alone(one) && !stands_alone(next));
+    let text = |part: &[Part]| sql.slice(part[0].span.start..part[part.len() - 1].span.end);
+    parts.map(text).collect()
+}
+
 fn read(sql: &[u8], mode: Mode) -> (Statement, bool) {
     let sql = String::from_utf8_lossy(sql);
     let (mut is_reset, mut evades_required) = (false, false);
@@ -54,8 +72,7 @@ fn read(sql: &[u8], mode: Mode) -> (Statement, bool) {
         let tokens = statement.tokens();
         let is_write = statement.keywords.writes || tokens.is(0, "call do");
         writes |= is_write;
-        evades_required |=
-            tokens.is(0, "truncate") || is_reset && (is_write || tokens.is(0, "copy execute"));
+        evades_required |= is_reset && (is_write || tokens.is(0, "copy execute"));
         is_reset |= tokens.is(0, "reset") && tokens.is(1, "all");
         only_reads &= statement.keywords.only_reads;
         let next = classify_one(&statement, mode);
@@ -162,7 +179,7 @@ fn as_control(tokens: Tokens<'_>) -> Option<Statement> {
 }
 
 /// Whether PostgreSQL refuses to run this statement inside a transaction.
-fn is_standalone(statement: &Scanned<'_>) -> bool {
+pub(crate) fn is_standalone(statement: &Scanned<'_>) -> bool {
     let tokens = statement.tokens();
     let is_shared = tokens.is(1, "database tablespace") && !tokens.is(0, "alter");
     let is_whole = is_shared || tokens.is(1, "system") || statement.keywords.is_concurrent;
@@ -301,8 +318,8 @@ fn combine(first: Statement, second: Statement) -> Statement {
         (control @ (Begin | RollbackTo), Neutral | Lock(_) | Deallocate(_)) => control,
         (Begin | Commit | Rollback | RollbackTo, _)
         | (_, Begin | Commit | Rollback | RollbackTo) => HiddenEnd(refusal(
-            "BEGIN, COMMIT and ROLLBACK cannot share a text with other statements while \
-             accede.xid is set or required; send each on its own",
+            "BEGIN, COMMIT and ROLLBACK cannot share a text with other statements in a \
+             global transaction; send each on its own",
         )),
         (Irreversible(refusal) | Standalone(refusal), _)
         | (_, Irreversible(refusal) | Standalone(refusal)) => Irreversible(refusal),

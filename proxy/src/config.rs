@@ -61,7 +61,7 @@ impl Default for HeldConfig {
             max_hold: Duration::from_secs(60),
             lock_wait: Duration::from_secs(10),
             isolation: Isolation::ReadCommitted,
-            reads_wait: false,
+            reads_wait: true,
             copied_settings: Vec::new(),
             peer_listen: ([127, 0, 0, 1], 0).into(),
             peer_address: None,

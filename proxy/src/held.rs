@@ -43,7 +43,6 @@ use crate::{
     Config, Error, HeldConfig, Shared,
     limits::{CLOSE_TIMEOUT, LAST_ORDER},
     listener::Listener,
-    loss,
     stream::Stream,
     text_cache::TextCache,
 };
@@ -79,8 +78,6 @@ impl Holder {
             isolation: held.isolation,
             reads_wait: held.reads_wait,
             lock_wait: held.lock_wait,
-            has_all_checks: loss::has_all_checks(),
-            has_level: accede_proto::checks::has_level(),
             copied_settings: held.copied_settings.clone(),
             has_written: HAS_WRITTEN,
             mark: MARK,

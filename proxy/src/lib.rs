@@ -36,7 +36,10 @@ mod upstream;
 use std::{
     net::SocketAddr,
     pin::Pin,
-    sync::{Arc, atomic::AtomicBool},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
 };
 
 pub use accede_proxy_wire::held::Isolation;
@@ -47,7 +50,6 @@ pub use config::{Address, Config, HeldConfig, MySqlConfig};
 pub use error::Error;
 pub use held::split;
 pub use limits::DRAIN;
-pub use loss::default_to_all_checks;
 use parking_lot::RwLock;
 use tokio::time::timeout;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
@@ -149,6 +151,11 @@ impl Shared {
             clients,
         };
         Ok((shared, peer_listener))
+    }
+
+    /// Whether the capture sees the writes in the proxy's database.
+    fn is_captured(&self) -> bool {
+        self.mode == Mode::At && self.is_attached.load(Ordering::Relaxed)
     }
 
     fn branches(&self) -> Arc<Proxied> {

@@ -142,7 +142,7 @@ pub(crate) const IDLE_BYTES: usize = 4 << 10;
 /// How much is read at once from a peer that has much to send.
 pub(crate) const CHUNK_BYTES: usize = 64 << 10;
 
-/// How many leading tokens are kept of a statement other than SET.
+/// How many leading tokens are kept of a statement other than SET and ALTER.
 pub(crate) const FIRST_TOKENS: usize = 12;
 
 /// On MySQL and MariaDB, the largest response to a statement that the proxy's agent runs in a
@@ -156,5 +156,5 @@ pub(crate) const MAX_RESPONSE_PACKETS: usize = 200_000;
 /// coordinator. Otherwise the server has reported the interruption itself.
 pub(crate) const CANCEL_AFTER: Duration = Duration::from_millis(50);
 
-/// The clients whose unmarked writes are logged.
-pub(crate) const NAMED_WRITERS: usize = 100;
+/// How many pairs of a client and a table are logged for their unmarked writes.
+pub(crate) const NAMED_WRITERS: usize = 1000;

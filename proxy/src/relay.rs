@@ -4,7 +4,7 @@
 mod pipes;
 mod skip_locked;
 
-use std::sync::{Arc, atomic::Ordering};
+use std::sync::Arc;
 
 use accede_proto::{Xid, retryable};
 use accede_proxy_wire::{
@@ -16,10 +16,13 @@ use accede_rm_agent::{
     proxied::{self, Connection, Duplicate, Local, Mode, Sent, Tracker},
     sqlx,
 };
+use bytes::Bytes;
 use tokio::time::timeout;
 
 use self::pipes::Pipes;
-use crate::{Shared, limits::CLOSE_TIMEOUT, loss, sqlstate, stream::Stream, unmarked::Writer};
+use crate::{
+    Shared, classify, limits::CLOSE_TIMEOUT, loss, sqlstate, stream::Stream, unmarked::Writer,
+};
 
 /// Classifies one connection's SQL, and provides the statements that join it to a global
 /// transaction.
@@ -65,6 +68,10 @@ impl Rules for Sql<'_> {
         }
     }
 
+    fn split_script(&self, sql: &Bytes) -> Vec<Bytes> {
+        classify::split_script(sql)
+    }
+
     fn join(&self, from: Option<Xid>, to: Option<Xid>) -> Vec<Request> {
         self.enter(Some(from.into()), to.into())
     }
@@ -98,15 +105,17 @@ impl Rules for Sql<'_> {
     }
 
     fn is_captured(&self) -> bool {
-        self.is_own_database
-            && self.shared.mode == Mode::At
-            && self.shared.is_attached.load(Ordering::Relaxed)
+        self.is_own_database && self.shared.is_captured()
     }
 
     fn note_unmarked_write(&self) {
         if self.is_own_database {
             self.writer.note_unmarked_write();
         }
+    }
+
+    fn note_refused_write(&self, error: &ErrorResponse) {
+        self.writer.note_refused_write(error.message());
     }
 
     fn before_statement(
@@ -191,7 +200,7 @@ impl<'a> Relay<'a> {
             tracker: Arc::clone(&tracker),
             shared,
             is_own_database: database == shared.upstream.database().as_bytes(),
-            writer: Writer::of_startup(startup),
+            writer: Writer::of_startup(startup, shared.requires_transaction),
         };
         Self {
             shared,
@@ -290,12 +299,7 @@ impl<'a> Relay<'a> {
     }
 
     async fn act_on_losses(&mut self) {
-        for loss in self
-            .session
-            .take_losses()
-            .into_iter()
-            .filter_map(loss::judge)
-        {
+        for loss in self.session.take_losses().into_iter().inspect(loss::log) {
             let (branches, repeats) = (self.shared.branches(), &self.shared.clients.repeats);
             Box::pin(async move {
                 if repeats.add(&loss, branches.block_commit(loss.xid)).await {
@@ -400,14 +404,12 @@ impl<'a> Relay<'a> {
 
     /// Ends a transaction that lacks a required XID.
     async fn commit_unless_written(&mut self) -> Result<(), Error> {
-        let requests = [guard::REFUSE_WRITES, "COMMIT"].map(|sql| (sql.to_owned(), Vec::new()));
-        self.session.ask(&requests);
-        let error = match self.answer().await {
-            Ok(_) => return Ok(()),
-            Err(error) if guard::is_refused_write(&error) => guard::lost_xid(),
-            Err(error) => error,
-        };
-        Err(failed_commit(error))
+        // The capture has refused the writes that matter, and lets those to kept tables through.
+        let statements = [guard::REFUSE_WRITES, guard::REFUSE_DESTRUCTION, "COMMIT"];
+        let needed = &statements[usize::from(self.shared.is_captured())..];
+        let requests = needed.iter().map(|&sql| (sql.to_owned(), Vec::new()));
+        self.session.ask(&Vec::from_iter(requests));
+        self.answer().await.map(drop).map_err(failed_commit)
     }
 
     /// Waits until no rollback of another transaction can invalidate the responses that the session

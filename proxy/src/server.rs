@@ -189,6 +189,13 @@ impl ServerProxy {
             notices: &self.notices,
         };
         tokio::join!(request.serve(&shared, false), tap.run(client, near));
+        // Without an agent, nothing else would close the catalog's session, which keeps others from
+        // dropping or copying the database.
+        if let Some(holder) = &shared.holder
+            && !shared.is_attached.load(Ordering::Relaxed)
+        {
+            holder.close_sessions().await;
+        }
     }
 }
 

@@ -11,7 +11,7 @@ use accede_rm_agent::{
     },
 };
 
-use crate::{loss, monitoring::Commit};
+use crate::monitoring::Commit;
 
 /// An error on a client's connection, as the agent sees it.
 #[derive(Debug, thiserror::Error)]
@@ -132,22 +132,14 @@ pub(crate) fn for_client(error: &Error) -> ErrorResponse {
 /// The coordinator's words for a transaction that has rolled back. The refusal's code is the same
 /// after a commit.
 const ROLLED_BACK: &str = "is already decided: it rolls back";
-const AFTER_TIMEOUT: &str = ". It may have timed out; accede tx why XID shows the reason";
-const AFTER_FAILED_WRITE: &str = ". If an earlier write has failed, ACCEDE_CHECKS=all has caused the \
-    rollback; catch that error around a savepoint, or set ACCEDE_CHECKS=warn";
-const AFTER_LOST_WRITE: &str = ". If an earlier write has failed or was rolled back, ACCEDE_SAFETY=1 \
-    has caused that; put such a write in a savepoint";
+/// The refusal does not carry the reason, so this names the most common ones.
+const WHY_ROLLED_BACK: &str = ". It may have timed out; accede tx why XID shows the reason. If an \
+    earlier write has failed or was rolled back, that has caused it; put such a write in a savepoint";
 
 /// Adds to an agent's error message why the global transaction may have rolled back.
 pub(crate) fn with_proxy_advice(mut message: String) -> String {
-    if loss::has_all_checks() && message.contains(ROLLED_BACK) {
-        // The refusal does not carry the reason, so name the most common one first.
-        message += AFTER_TIMEOUT;
-        message += if accede_proto::checks::has_level() {
-            AFTER_LOST_WRITE
-        } else {
-            AFTER_FAILED_WRITE
-        };
+    if message.contains(ROLLED_BACK) {
+        message += WHY_ROLLED_BACK;
     }
     message
 }

@@ -111,7 +111,7 @@ Examples:
   accede status
   accede status --safety --json")]
     Status {
-        /// List only who has ACCEDE_SAFETY=1, and exit with 1 if a process lacks it.
+        /// List only the processes, and exit with 1 if one has opted out of a safe default.
         #[arg(long)]
         safety: bool,
     },

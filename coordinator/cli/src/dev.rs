@@ -72,9 +72,7 @@ pub(crate) async fn run(given: &Dev, output: Output) -> Result<(), Failure> {
     let urls = given.database.iter().map(|url| DatabaseUrl::parse(url));
     let urls = urls.collect::<Result<Vec<_>, _>>()?;
     check_flags(given, &urls)?;
-    accede_proxy::default_to_all_checks();
     accede_rm_agent::proxied::advise_proxy_users();
-    crate::proxy::describe_process("accede dev", given.mode, given.reads);
     let mut settings = settings(given)?;
     let address = fixed_address(&settings);
     let (home, mut created) = home(&mut settings, address.as_deref())?;
@@ -291,6 +289,8 @@ async fn start(
     if urls.is_empty() {
         return Ok(Vec::new());
     }
+    let requires_transaction = given.require_transaction;
+    crate::proxy::describe_process("accede dev", given.mode, requires_transaction, given.reads);
     let mut client = Coordinator::connect(&control.coordinator).await?;
     let status = client.operator.get_status(GetStatusRequest {}).await;
     let status = status.map_err(|status| client.failure(&status))?;

@@ -1,5 +1,6 @@
 //! Implements `accede proxy`.
 
+use accede_explain::safety::UNMARKED_WRITES_RUN;
 use accede_link::process;
 use accede_proxy::{Config, Error, HeldConfig, Isolation, MySqlConfig, Proxy};
 use accede_rm_agent::mariadb;
@@ -25,7 +26,12 @@ pub(crate) async fn run(
     check_scheme(&given.url)?;
     let (mysql, held) = (mysql_config(given)?, held_config(given)?);
     let (agent, name) = agent_builder(&given.agent, &given.url, "proxy", coordinator, output)?;
-    describe_process(name, given.mode, given.held.reads);
+    describe_process(
+        name,
+        given.mode,
+        given.require_transaction,
+        given.held.reads,
+    );
     let mut signals = Signals::new()?;
     // Each client connection needs two file descriptors.
     accede_server::raise_file_limit();
@@ -66,25 +72,35 @@ pub(crate) async fn run(
     )
 }
 
-/// The safety level implies `--require-transaction`.
-pub(crate) fn requires_transaction(flag: bool) -> bool {
-    flag || accede_proto::checks::has_level()
-}
-
-/// The safety level makes `--reads wait` the default.
-pub(crate) fn reads_wait(flag: Option<HeldReads>) -> bool {
-    flag.is_none_or(|reads| reads == HeldReads::Wait)
-}
-
-/// Sets how `accede status` lists this process.
-pub(crate) fn describe_process(name: &str, mode: ProxyMode, reads: Option<HeldReads>) {
-    let mode = match mode {
-        ProxyMode::At => "at",
-        ProxyMode::Xa => "xa",
-        ProxyMode::Held if reads_wait(reads) => "held",
-        ProxyMode::Held => "held, --reads nowait",
-    };
-    process::set_command("proxy", name, mode);
+/// Sets how `accede status` lists this process, and warns of each opt-out.
+pub(crate) fn describe_process(
+    name: &str,
+    mode: ProxyMode,
+    requires_transaction: bool,
+    reads: Option<HeldReads>,
+) {
+    let mut opted_out = Vec::new();
+    if reads == Some(HeldReads::Nowait) {
+        tracing::warn!("with --reads nowait, a write that builds on a read can lose an update");
+        opted_out.push("--reads nowait");
+    }
+    if !requires_transaction {
+        tracing::warn!(
+            "with {UNMARKED_WRITES_RUN}, a write that has lost its XID survives the rollback; see \
+             docs/operations/production.md#adopting-without-an-outage"
+        );
+        opted_out.push(UNMARKED_WRITES_RUN);
+    }
+    process::set_command(process::Command {
+        kind: "proxy",
+        name: name.to_owned(),
+        mode: match mode {
+            ProxyMode::At => "at",
+            ProxyMode::Xa => "xa",
+            ProxyMode::Held => "held",
+        },
+        opted_out,
+    });
 }
 
 pub(crate) fn check_scheme(url: &str) -> Result<(), Failure> {
@@ -127,7 +143,7 @@ fn mysql_config(given: &args::Proxy) -> Result<Option<MySqlConfig>, Failure> {
         return Err(only_for_postgres());
     }
     let mut mysql = MySqlConfig::default();
-    mysql.requires_transaction = requires_transaction(given.require_transaction);
+    mysql.requires_transaction = given.require_transaction;
     Ok(Some(mysql))
 }
 
@@ -158,7 +174,7 @@ fn config(given: &args::Proxy) -> Config {
         tls: given.tls_certificate.clone().zip(given.tls_key.clone()),
         insecure: given.insecure,
         max_connections: given.max_connections as usize,
-        requires_transaction: requires_transaction(given.require_transaction),
+        requires_transaction: given.require_transaction,
     }
 }
 
@@ -187,7 +203,7 @@ fn held_config(given: &args::Proxy) -> Result<Option<HeldConfig>, Failure> {
     if flags.isolation == Some(HeldIsolation::RepeatableRead) {
         held.isolation = Isolation::RepeatableRead;
     }
-    held.reads_wait = reads_wait(flags.reads);
+    held.reads_wait = flags.reads != Some(HeldReads::Nowait);
     held.copied_settings.clone_from(&flags.copy_setting);
     held.peer_listen = flags.peer_listen.unwrap_or(held.peer_listen);
     held.peer_address.clone_from(&flags.peer_address);

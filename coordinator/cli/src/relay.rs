@@ -34,7 +34,11 @@ const CHECKS_BEFORE_EXIT: u32 = 20;
 pub(crate) async fn run(given: &Relay, coordinator: &str, output: Output) -> Result<(), Failure> {
     let url = &given.url;
     let (agent, name) = agent_builder(&given.agent, url, "relay", coordinator, output)?;
-    accede_link::process::set_command("relay", name, "");
+    accede_link::process::set_command(accede_link::process::Command {
+        kind: "relay",
+        name: name.to_owned(),
+        ..Default::default()
+    });
     // Query the outbox first, because an agent would wait silently for a missing table.
     let outbox = waiting(url, &ListMessagesRequest::default()).await;
     outbox.map_err(|error| failure(&error))?;

@@ -30,9 +30,9 @@ pub(crate) async fn run(mut client: Coordinator, output: Output) -> Result<(), F
 /// Runs `accede status --safety`.
 ///
 /// # Errors
-/// When a process lacks the level, or the coordinator cannot tell.
+/// When a process has opted out of a safe default, or the coordinator cannot tell.
 pub(crate) async fn check_safety(client: Coordinator, output: Output) -> Result<(), Failure> {
-    let too_old = "this coordinator is too old to know the safety level; upgrade it first";
+    let too_old = "this coordinator is too old to list its processes; upgrade it first";
     let list = processes(&client).await?.ok_or(Failure::failed(too_old))?;
     let lacking = list.processes.iter().filter_map(safety::remedy).count() as u64;
     let is_empty = list.processes.is_empty();
@@ -44,7 +44,7 @@ pub(crate) async fn check_safety(client: Coordinator, output: Output) -> Result<
         )),
         0 => Ok(()),
         _ => Err(Failure::Shown(format!(
-            "ACCEDE_SAFETY=1 is missing in {}",
+            "safe defaults are missing in {}",
             text::count(lacking, "place")
         ))),
     }

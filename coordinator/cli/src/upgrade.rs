@@ -9,13 +9,14 @@ use tonic::{Code, Response, Status};
 use crate::{client::Coordinator, escape, schema::sentence};
 
 /// Each release's section, format level, and last migration for PostgreSQL.
-const RELEASES: [(&str, u32, i64); 6] = [
+const RELEASES: [(&str, u32, i64); 7] = [
     ("From 30e0147", 0, 2),
     ("From 9a19cc0", 5, 5),
     ("From 74c5d9c8", 7, 7),
     ("From f6d5d474", 11, 10),
     ("From c7f6c48f", 12, 11),
     ("From 892e7a53", 12, 12),
+    ("From 76c53d08", 12, 13),
 ];
 
 /// What `accede status` and `accede schema check` add to their results. It never fails a command.

@@ -171,7 +171,7 @@ pub const MAX_REPAIRS: usize = 64;
 /// commands for long.
 pub const EXPIRE_BATCH: usize = 256;
 
-/// The calls that may have written, in one transaction at safety level 1.
+/// The calls that may have written, in one transaction.
 pub const MAX_CALLS: usize = 100_000;
 
 /// The same in all undecided transactions.

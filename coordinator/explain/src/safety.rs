@@ -1,8 +1,11 @@
-//! Describes which processes have the safety level, for `accede status` and the console.
+//! Describes what processes have opted out of, and their refused writes, for `accede status` and the console.
 
 use accede_proto::v1::{DatabaseReplication, ProcessGroup};
 
 use crate::text;
+
+/// The opt-out of a proxy that does not refuse unmarked writes.
+pub const UNMARKED_WRITES_RUN: &str = "--require-transaction=false";
 
 /// The headings of [`row`].
 pub const COLUMNS: [&str; 8] = [
@@ -10,7 +13,7 @@ pub const COLUMNS: [&str; 8] = [
     "kind",
     "version",
     "mode",
-    "safety",
+    "opted out",
     "unmarked writes",
     "hosts",
     "last seen",
@@ -32,13 +35,17 @@ pub fn row(group: &ProcessGroup) -> [String; 8] {
             version => format!("{} {version}", group.library),
         },
         or_dash(&group.mode),
-        match group.safety {
-            0 => "off".to_owned(),
-            level => level.to_string(),
+        match &group.opted_out[..] {
+            [] if group.safety == 0 => "unknown".to_owned(),
+            options => or_dash(&options.join(", ")),
         },
-        match group.kind.as_str() {
-            "proxy" => group.unmarked_writes.to_string(),
-            _ => or_dash(""),
+        match (group.unmarked_writes, group.refused_writes) {
+            (unmarked, 0) if group.kind == "proxy" => unmarked.to_string(),
+            (_, 0) => or_dash(""),
+            (unmarked, refused) if runs_unmarked_writes(group) => {
+                format!("{unmarked} ({refused} refused)")
+            }
+            (_, refused) => format!("{refused} refused"),
         },
         hosts,
         match group.silent_ms {
@@ -48,22 +55,39 @@ pub fn row(group: &ProcessGroup) -> [String; 8] {
     ]
 }
 
-/// What to do about a group that lacks the level.
+fn runs_unmarked_writes(group: &ProcessGroup) -> bool {
+    group.opted_out.iter().any(|it| it == UNMARKED_WRITES_RUN)
+}
+
+/// What to do about a group that is less safe than the defaults.
 #[must_use]
 pub fn remedy(group: &ProcessGroup) -> Option<String> {
-    let (kind, name) = (&group.kind, &group.name);
+    let (kind, name, options) = (&group.kind, &group.name, group.opted_out.join(" and "));
     Some(match () {
         () if group.safety > 0 => return None,
-        () if group.version.is_empty() => format!(
-            "The {kind} {name} does not report a safety level. Upgrade its Accede, and start it \
-             with ACCEDE_SAFETY=1."
+        () if options.is_empty() => format!(
+            "The {kind} {name} does not report that it has the safe defaults. Upgrade its Accede."
         ),
-        () if group.unmarked_writes > 0 => format!(
-            "The {kind} {name} lacks the safety level, which would have refused {}. Once that \
-             count has stopped growing, restart it with ACCEDE_SAFETY=1.",
+        () if runs_unmarked_writes(group) && group.unmarked_writes > 0 => format!(
+            "The {kind} {name} has opted out with {options}, and has had {}. Mark the clients \
+             that its log names, and remove that option once the count has stopped growing.",
             text::count(group.unmarked_writes, "unmarked write")
         ),
-        () => format!("The {kind} {name} lacks the safety level. Restart it with ACCEDE_SAFETY=1."),
+        () => format!("The {kind} {name} has opted out with {options}. Restart it without that."),
+    })
+}
+
+/// What to do about a group that has refused writes.
+#[must_use]
+pub fn refusals(group: &ProcessGroup) -> Option<String> {
+    (group.refused_writes > 0).then(|| {
+        format!(
+            "The {} {} has refused {} since its start. The errors name the tables; pass the XID \
+             on to that code, or mark it with `job` or `local`.",
+            group.kind,
+            group.name,
+            text::count(group.refused_writes, "unmarked write")
+        )
     })
 }
 

@@ -376,6 +376,7 @@ impl ServerContext {
             databases: crate::databases::counts(self),
             log,
             access: self.access.health(),
+            refused_writes: self.processes.refused_writes(),
             queued: self.queue.len(),
             voters: self.peers.as_ref().map_or((1, 1), Peers::voters),
             leader,

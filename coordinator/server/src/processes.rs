@@ -36,6 +36,7 @@ struct Known {
     processes: BTreeMap<Identity, Contact>,
     /// Whether each database replicates synchronously, and when an agent last said so.
     replication: BTreeMap<String, (bool, Instant)>,
+    refused_writes: u64,
 }
 
 /// What the replicas of a service have in common.
@@ -47,6 +48,8 @@ struct Group {
     version: String,
     mode: String,
     safety: u32,
+    /// Joined by commas.
+    opted_out: String,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -60,6 +63,7 @@ struct Contact {
     latest: Instant,
     sessions: u32,
     unmarked_writes: u64,
+    refused_writes: u64,
 }
 
 /// The content of the header. Unknown and invalid fields are ignored.
@@ -68,6 +72,7 @@ struct Description {
     identity: Identity,
     uptime: Duration,
     unmarked_writes: u64,
+    refused_writes: u64,
     replication: Option<bool>,
 }
 
@@ -85,10 +90,12 @@ impl Description {
                 "version" => group.version = text(),
                 "mode" => group.mode = text(),
                 "safety" => group.safety = value.parse().unwrap_or(0),
+                "opted_out" => group.opted_out = text(),
                 "host" => *host = text(),
                 "pid" => *pid = text(),
                 "uptime_ms" => this.uptime = Duration::from_millis(value.parse().unwrap_or(0)),
                 "unmarked_writes" => this.unmarked_writes = value.parse().unwrap_or(0),
+                "refused_writes" => this.refused_writes = value.parse().unwrap_or(0),
                 "synchronous" => this.replication = value.parse().ok(),
                 _ => {}
             }
@@ -166,14 +173,23 @@ impl Processes {
                 return;
             }
         }
-        let processes = &mut known.processes;
-        let earlier = processes.get(&description.identity);
+        let earlier = known.processes.get(&description.identity);
+        // What a process has refused before its first contact with this leader may be long ago.
+        let news = |it: &Contact| description.refused_writes.saturating_sub(it.refused_writes);
+        let newly_refused = earlier.map_or(0, news);
         let contact = Contact {
             latest: now,
             sessions: sessions + earlier.map_or(0, |it| it.sessions),
             unmarked_writes: description.unmarked_writes,
+            refused_writes: description.refused_writes,
         };
-        processes.insert(description.identity, contact);
+        known.processes.insert(description.identity, contact);
+        known.refused_writes = known.refused_writes.saturating_add(newly_refused);
+    }
+
+    /// The unmarked writes that proxies and agents have refused while this daemon has known them.
+    pub(crate) fn refused_writes(&self) -> u64 {
+        self.0.lock().refused_writes
     }
 
     pub(crate) fn list(&self) -> ProcessList {
@@ -255,9 +271,11 @@ fn summary(group: &Group, all: &[(&String, &Contact)], now: Instant) -> ProcessG
         version: group.version,
         mode: group.mode,
         safety: group.safety,
+        opted_out: Vec::from_iter(group.opted_out.split_terminator(',').map(str::to_owned)),
         count: u32::try_from(all.len()).unwrap_or(u32::MAX),
         hosts: hosts.take(SHOWN_HOSTS).cloned().collect(),
         unmarked_writes: contacts().fold(0, |sum, it| sum.saturating_add(it.unmarked_writes)),
+        refused_writes: contacts().fold(0, |sum, it| sum.saturating_add(it.refused_writes)),
         silent_ms: contacts().map(silence).min().unwrap_or(0),
     }
 }
@@ -302,6 +320,22 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
+    async fn only_refusals_since_the_first_contact_count_for_the_alert() {
+        let processes = Processes::default();
+        for (form, expected) in [
+            ("pid=1&refused_writes=300", 0),
+            ("pid=1&refused_writes=302", 2),
+            ("pid=1&refused_writes=302", 2),
+            // A container has restarted, with the same process id.
+            ("pid=1&refused_writes=0", 2),
+            ("pid=1&refused_writes=1", 3),
+        ] {
+            call(&processes, form);
+            assert_eq!(processes.refused_writes(), expected, "{form}");
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
     async fn restarts_of_one_replica_do_not_hide_the_other() {
         let processes = Processes::default();
         call(&processes, "pid=1&safety=0");
@@ -340,6 +374,7 @@ mod tests {
                 latest: clock::now(),
                 sessions: 0,
                 unmarked_writes: 0,
+                refused_writes: 0,
             };
             let identity = Description::read(form.as_bytes()).identity;
             processes.0.lock().processes.insert(identity, contact);

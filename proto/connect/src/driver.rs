@@ -2,7 +2,6 @@
 
 use std::{fmt, sync::Arc};
 
-use accede_proto::checks;
 use rustls::crypto::{CryptoProvider, ring};
 use sqlx::{
     ConnectOptions, Connection, Database, Pool,
@@ -44,15 +43,12 @@ pub trait Driver: ConnectOptions<Connection: Sized> {
         if !self.verifies_only_authority() {
             return;
         }
-        // At the level, a URL with this mode leads through a tunnel, whose options have another.
-        if checks::has_level() {
-            tracing::warn!(
-                "these connection options verify the certificate's authority but not its host, \
-                 and sqlx trusts the public authorities too, so they accept any public \
-                 certificate; use verify-full, or give Accede the database's URL instead of \
-                 options or a pool, and set ACCEDE_SAFETY=1"
-            );
-        }
+        // A URL with this mode leads through a tunnel, whose options have another.
+        tracing::warn!(
+            "these connection options verify the certificate's authority but not its host, and \
+             sqlx trusts the public authorities too, so they accept any public certificate; use \
+             verify-full, or give Accede the database's URL instead of options or a pool"
+        );
         if CryptoProvider::get_default().is_none() {
             // This fails only if another thread has just installed one.
             let _ = ring::default_provider().install_default();

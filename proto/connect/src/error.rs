@@ -108,7 +108,7 @@ const REMEDIES: [(&str, &str); 6] = [
     (
         "not valid for name",
         "use a host that is a subjectAltName of the server's certificate, or if it has none, write \
-         sslmode=verify-ca, name its authority with sslrootcert=FILE, and set ACCEDE_SAFETY=1",
+         sslmode=verify-ca, and name its authority with sslrootcert=FILE",
     ),
 ];
 

@@ -45,7 +45,7 @@ struct Tunnel {
 /// Returns the URL that sqlx connects to. It leads through a tunnel if its authorities are pinned.
 pub(crate) fn redirect(url: &DatabaseUrl) -> Result<DatabaseUrl, String> {
     let mut redirected = url.clone();
-    if !url.tls.is_pinned {
+    if url.tls.mode != TlsMode::VerifyCa {
         return Ok(redirected);
     }
     let tunnel = find_or_open(url).map_err(|error| {
@@ -144,7 +144,6 @@ fn make_certificate() -> Result<(Tls, TlsAcceptor), Box<dyn std::error::Error + 
     let new = rcgen::generate_simple_self_signed(["localhost".to_owned()])?;
     let entrance = Tls {
         mode: TlsMode::Require,
-        is_pinned: false,
         authorities: Authorities::System,
         certificate: Some(new.cert.pem().into()),
         key: Some(new.signing_key.serialize_pem().into()),

@@ -11,10 +11,23 @@ use tonic::metadata::AsciiMetadataValue;
 
 use crate::clock;
 
-/// The kind, the name and the mode of the `accede` command whose agents run in this process.
-static COMMAND: OnceLock<(&str, String, &str)> = OnceLock::new();
+/// The `accede` command whose agents run in this process.
+#[derive(Debug, Default)]
+pub struct Command {
+    /// `proxy` or `relay`.
+    pub kind: &'static str,
+    /// The name under which the process is listed.
+    pub name: String,
+    /// A proxy's mode.
+    pub mode: &'static str,
+    /// The flags that make it less safe than the defaults.
+    pub opted_out: Vec<&'static str>,
+}
+
+static COMMAND: OnceLock<Command> = OnceLock::new();
 
 static UNMARKED_WRITES: AtomicU64 = AtomicU64::new(0);
+static REFUSED_WRITES: AtomicU64 = AtomicU64::new(0);
 
 static FIRST_DESCRIBED: LazyLock<Instant> = LazyLock::new(clock::now);
 
@@ -38,8 +51,8 @@ pub fn program() -> Option<String> {
 }
 
 /// Has this process's agents listed as a proxy or a relay.
-pub fn set_command(kind: &'static str, name: &str, mode: &'static str) {
-    COMMAND.get_or_init(|| (kind, name.to_owned(), mode));
+pub fn set_command(command: Command) {
+    COMMAND.get_or_init(|| command);
 }
 
 /// Counts a write that has neither an XID nor the mark `local`.
@@ -53,6 +66,11 @@ pub fn unmarked_writes() -> u64 {
     UNMARKED_WRITES.load(Relaxed)
 }
 
+/// Counts a write that was refused because it had neither an XID nor a mark.
+pub fn count_refused_write() {
+    REFUSED_WRITES.fetch_add(1, Relaxed);
+}
+
 /// The value of [the header](accede_proto::header::PROCESS) for a service.
 #[must_use]
 pub fn describe_service(name: &str) -> AsciiMetadataValue {
@@ -62,12 +80,13 @@ pub fn describe_service(name: &str) -> AsciiMetadataValue {
 /// The same for an agent, and in a report about a database, whether that has a synchronous replica.
 #[must_use]
 pub fn describe_agent(name: &str, is_synchronous: Option<bool>) -> AsciiMetadataValue {
-    let command = COMMAND.get().map(|it| (it.0, it.1.as_str(), it.2));
+    let command = COMMAND.get().map(|it| (it.kind, it.name.as_str(), it.mode));
     let (kind, name, mode) = command.unwrap_or(("agent", name, ""));
     let is_synchronous = is_synchronous.map(|it| it.to_string()).unwrap_or_default();
     let more = [
         ("mode", mode),
         ("unmarked_writes", &unmarked_writes().to_string()),
+        ("refused_writes", &REFUSED_WRITES.load(Relaxed).to_string()),
         ("synchronous", &is_synchronous),
     ];
     describe(kind, name, &more)
@@ -75,12 +94,15 @@ pub fn describe_agent(name: &str, is_synchronous: Option<bool>) -> AsciiMetadata
 
 fn describe(kind: &str, name: &str, more: &[(&str, &str)]) -> AsciiMetadataValue {
     let started = *FIRST_DESCRIBED;
+    let opted_out = COMMAND.get().map(|it| it.opted_out.join(","));
+    let opted_out = opted_out.unwrap_or_default();
     let fields = [
         ("kind", kind),
         ("name", name),
         ("library", "rust"),
         ("version", env!("CARGO_PKG_VERSION")),
-        ("safety", "1"),
+        ("safety", if opted_out.is_empty() { "1" } else { "0" }),
+        ("opted_out", &opted_out),
         ("host", host()),
         ("pid", &std::process::id().to_string()),
         (

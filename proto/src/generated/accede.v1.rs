@@ -12100,10 +12100,10 @@ pub struct ProcessList {
     #[prost(message, repeated, tag = "2")]
     pub databases: ::prost::alloc::vec::Vec<DatabaseReplication>,
 }
-/// The processes that agree in their first six fields.
+/// The processes that agree in their first six fields, and in their opt-outs.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ProcessGroup {
-    /// "service", "agent", "proxy" or "relay".
+    /// "service", "agent", "proxy", "relay" or "coordinator".
     #[prost(string, tag = "1")]
     pub kind: ::prost::alloc::string::String,
     #[prost(string, tag = "2")]
@@ -12117,7 +12117,7 @@ pub struct ProcessGroup {
     /// A proxy's mode.
     #[prost(string, tag = "5")]
     pub mode: ::prost::alloc::string::String,
-    /// The value of ACCEDE_SAFETY.
+    /// 1 if the processes have all safe defaults, and 0 if they have opted out or do not say.
     #[prost(uint32, tag = "6")]
     pub safety: u32,
     #[prost(uint32, tag = "7")]
@@ -12131,6 +12131,12 @@ pub struct ProcessGroup {
     /// Since the latest contact. 0 if one has an open session.
     #[prost(uint64, tag = "10")]
     pub silent_ms: u64,
+    /// The options that are less safe than the defaults, as users write them.
+    #[prost(string, repeated, tag = "11")]
+    pub opted_out: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// For proxies and agents: the unmarked writes that they have refused since their start.
+    #[prost(uint64, tag = "12")]
+    pub refused_writes: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DatabaseReplication {

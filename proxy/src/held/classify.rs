@@ -14,7 +14,7 @@ use accede_rm_agent::proxied::{Body, Mode, Token, Tokens};
 use bytes::Bytes;
 
 use crate::{
-    classify::{own_setting, refusal, xid_change},
+    classify::{is_standalone, own_setting, refusal, xid_change},
     limits::{LONG_TEXT_BYTES, MAX_WAITING_STATEMENTS, RECENT_KINDS},
     statements::{self, Scanned, control},
 };
@@ -170,6 +170,9 @@ fn classify(statement: &mut Scanned<'_>, text: Bytes) -> Sql {
     let mut sql = Sql {
         text,
         access,
+        may_drop_rows: tokens.is(0, "drop alter")
+            && !tokens.is(1, "database subscription")
+            && !is_standalone(statement),
         refusal: (!effects.emptied_tables.is_empty()).then(|| refusal(emptied)),
         unpreparable: is_temporary
             .then_some("a temporary table")

@@ -70,7 +70,7 @@ impl<'a> ClientHost<'a> {
             is_own_database: database == shared.upstream.database().as_bytes(),
             cancelable: None,
             holding: None,
-            writer: Writer::of_startup(startup),
+            writer: Writer::of_startup(startup, shared.requires_transaction),
             has_doomed: false,
             stopping: Box::pin(shared.clients.stopping.child_token().cancelled_owned()),
         }
@@ -387,6 +387,10 @@ impl Host for ClientHost<'_> {
         }
     }
 
+    fn note_refused_write(&self, error: &ErrorResponse) {
+        self.writer.note_refused_write(error.message());
+    }
+
     fn holds(&self, xid: Xid) -> bool {
         let holdings = self.holder.holdings.lock();
         holdings
@@ -400,9 +404,8 @@ impl Host for ClientHost<'_> {
     }
 
     fn report_loss(&mut self, loss: Loss) {
-        if let Some(loss) = loss::judge(loss)
-            && let Ok(holding) = self.holder.holding(self.shared, loss.xid, self.id)
-        {
+        loss::log(&loss);
+        if let Ok(holding) = self.holder.holding(self.shared, loss.xid, self.id) {
             holding.doom(&loss.why, false);
         }
     }

@@ -60,6 +60,15 @@ pub(super) struct Piece {
     /// The variables and values of that prefix.
     pub(super) limits: Vec<Limit>,
     pub(super) kind: Kind,
+    pub(super) drops: Option<Dropped>,
+}
+
+/// What a statement of DDL destroys.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Dropped {
+    /// A table, or some of its rows or columns.
+    Rows,
+    Database,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -199,7 +208,7 @@ pub(super) fn classify(sql: &str) -> Result<Vec<Piece>, accede_rm_agent::Error> 
         end = span.end;
         let item = Item { token, span, depth };
         let is_needed =
-            |first: &Item<'_>| first.is(&["set"]) || first.is(&["with"]) && is_verb(&item);
+            |first: &Item<'_>| first.is(&["set", "alter"]) || first.is(&["with"]) && is_verb(&item);
         if items.len() < FIRST_TOKENS || is_needed(&items[0]) {
             items.push(item);
         }
@@ -221,7 +230,41 @@ fn piece(items: &[Item<'_>], end: usize) -> Option<Piece> {
         start: items[0].span.start,
         limits,
         kind,
+        drops: dropped(items),
     })
+}
+
+/// DDL commits by itself, so only its text can show what it would destroy.
+fn dropped(items: &[Item<'_>]) -> Option<Dropped> {
+    /// What ALTER TABLE can drop without touching a row.
+    const DEFINITIONS: &[&str] = &[
+        "index",
+        "key",
+        "primary",
+        "foreign",
+        "constraint",
+        "check",
+        "default",
+    ];
+    let is = |index: usize, words: &[&str]| items.get(index).is_some_and(|item| item.is(words));
+    if is(0, &["alter"]) && (1..4).any(|at| is(at, &["table"])) {
+        let drops = |at| {
+            is(at, &["drop"]) && !is(at + 1, DEFINITIONS)
+                || is(at, &["truncate", "discard"]) && is(at + 1, &["partition", "tablespace"])
+        };
+        // IGNORE deletes the rows that violate a new unique key.
+        let ignores = is(1, &["ignore"]) || is(2, &["ignore"]);
+        return (ignores || (0..items.len()).any(drops)).then_some(Dropped::Rows);
+    }
+    let object = match () {
+        () if is(0, &["drop"]) => 1,
+        () if is(0, &["create"]) && is(2, &["replace"]) => 3,
+        () => return None,
+    };
+    match () {
+        () if is(object, &["table", "tables"]) => Some(Dropped::Rows),
+        () => is(object, &["database", "schema"]).then_some(Dropped::Database),
+    }
 }
 
 /// Splits off the prefix by which MariaDB's drivers give a statement a timeout or a row limit.

@@ -81,7 +81,7 @@ pub(super) async fn log_in(
         capabilities: login.capabilities,
         status: None,
         default_scope: login.default_scope,
-        writer: Writer::of_user(&login.user),
+        writer: Writer::of_user(&login.user, shared.requires_transaction),
         accepts_several: login.capabilities.has_multi_statements,
     };
     let security = Security {

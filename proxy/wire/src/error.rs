@@ -49,6 +49,10 @@ impl ErrorResponse {
         })
     }
 
+    pub(crate) fn body(&self) -> &[u8] {
+        &self.0
+    }
+
     /// Returns the field with this type byte, such as `b't'` for the table.
     #[must_use]
     pub fn field(&self, tag: u8) -> Option<&str> {

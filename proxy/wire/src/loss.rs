@@ -6,8 +6,7 @@ use std::collections::VecDeque;
 pub use accede_proto::lost_writes::Cause;
 use accede_proto::{
     Xid,
-    checks::LOST_WRITES,
-    lost_writes::{LostWrites, Verdict},
+    lost_writes::{LOST_WRITES, LostWrites, Verdict},
     uncommitted::Uncommitted,
 };
 
@@ -20,12 +19,7 @@ pub struct Loss {
     pub xid: Xid,
     /// The reason for its rollback.
     pub why: String,
-    /// If false, the client has seen the failure, and may have made up for it.
-    pub is_certain: bool,
-    /// The client has discarded the writes itself, which only the safety level refuses.
-    pub is_deliberate: bool,
-    /// Present if the client knows of a certain loss, and can make up for it by writing these tables
-    /// again.
+    /// Present if the client can make up for the loss by writing these tables again.
     pub repeatable: Option<Targets>,
 }
 
@@ -230,8 +224,6 @@ impl Writes {
         Some(Loss {
             xid,
             why: format!("{LOST_WRITES}{}{code}", explain(verdict)),
-            is_certain: verdict.is_certain(),
-            is_deliberate: verdict.is_deliberate(),
             repeatable: is_repeatable.then(|| self.targets.clone()),
         })
     }

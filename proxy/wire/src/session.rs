@@ -6,11 +6,13 @@ mod client;
 mod commit;
 mod losses;
 mod output;
+mod script;
 mod server;
 mod shortcut;
 mod skip;
 mod state;
 mod turns;
+mod watch;
 
 use std::collections::VecDeque;
 
@@ -19,7 +21,8 @@ use bytes::{Buf as _, BytesMut};
 
 pub use self::commit::Rows;
 use self::{
-    begin::Begin, buffered::Buffered, commit::Commit, shortcut::Shortcut, skip::Skip, turns::Turn,
+    begin::Begin, buffered::Buffered, commit::Commit, script::Script, shortcut::Shortcut,
+    skip::Skip, turns::Turn,
 };
 pub(crate) use self::{client::large_objects, output::REFUSED};
 use crate::{
@@ -81,6 +84,8 @@ struct Transaction {
     /// The client has cleared `accede.xid` on the server in this transaction; see
     /// [`Statement::Outside`](crate::Statement::Outside).
     is_outside: bool,
+    /// It has run a statement without an XID that must not destroy rows.
+    watches_tables: bool,
     /// A rollback to a savepoint may have undone the proxy's last setting of `accede.xid` on the
     /// server, so the proxy must set it again.
     must_rejoin: bool,
@@ -184,6 +189,7 @@ pub struct Session<R> {
     buffered: Buffered,
     commit: Option<Commit>,
     shortcut: Option<Shortcut>,
+    script: Script,
     skip: Skip,
     lock: Lock,
     turn: Turn,
@@ -231,6 +237,7 @@ impl<R: Rules> Session<R> {
             buffered: Buffered::default(),
             commit: None,
             shortcut: None,
+            script: Script::default(),
             skip: Skip::None,
             lock: Lock::None,
             turn: Turn::default(),

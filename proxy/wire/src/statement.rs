@@ -2,6 +2,7 @@
 //! transaction control statements.
 
 use accede_proto::Xid;
+use bytes::Bytes;
 
 use crate::{ErrorResponse, Scope, Search};
 
@@ -112,6 +113,11 @@ pub trait Rules {
     /// long text is given.
     fn classify(&self, sql: &[u8]) -> Statement;
 
+    /// Cuts a text before and after each BEGIN, COMMIT and ROLLBACK.
+    fn split_script(&self, sql: &Bytes) -> Vec<Bytes> {
+        vec![sql.clone()]
+    }
+
     /// The statements that move the open transaction from one global transaction to another. They
     /// fail if it has already written. The last one returns the id of the server's process, and may
     /// add its snapshot.
@@ -142,6 +148,9 @@ pub trait Rules {
 
     /// Notes a statement in [`Scope::Plain`] whose text shows that it writes rows.
     fn note_unmarked_write(&self) {}
+
+    /// Notes that a write in that scope has got this error.
+    fn note_refused_write(&self, _error: &ErrorResponse) {}
 
     /// Precedes each statement that may read or write rows in a scope that the proxy
     /// [`checks`](Self::checks). `sql` is `None` if the text is unknown. `values` are the formats and

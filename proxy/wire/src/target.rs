@@ -34,15 +34,34 @@ pub fn of(sql: &[u8]) -> u64 {
     hasher.finish()
 }
 
+/// The table that a statement writes, empties or drops, if the start of its text shows that.
+#[must_use]
+pub fn name(sql: &[u8]) -> Option<String> {
+    let sql = without_leading_comments(sql);
+    let head = &sql[..sql.len().min(TARGET_BYTES)];
+    let of_other_statement = || {
+        let starts = ["truncate", "copy", "table"];
+        let mut words = words(head).skip_while(|word| !is_one_of(word, &starts));
+        words.find(|word| !is_one_of(word, &starts) && !is_one_of(word, &["only", "if", "exists"]))
+    };
+    let name = table(head).map(|(_, name)| name);
+    let name = name.or_else(of_other_statement)?;
+    Some(String::from_utf8_lossy(name).replace(['"', '`', ','], ""))
+}
+
+fn is_one_of(word: &[u8], known: &[&str]) -> bool {
+    let mut known = known.iter();
+    known.any(|known| word.eq_ignore_ascii_case(known.as_bytes()))
+}
+
+fn words(sql: &[u8]) -> impl Iterator<Item = &[u8]> {
+    sql.split(|byte| byte.is_ascii_whitespace() || b"();".contains(byte))
+        .filter(|word| !word.is_empty())
+}
+
 /// Whether the first write is a DELETE, and the name of its table without the schema.
 fn table(sql: &[u8]) -> Option<(bool, &[u8])> {
-    let is_one_of = |word: &[u8], known: &[&str]| {
-        let mut known = known.iter();
-        known.any(|known| word.eq_ignore_ascii_case(known.as_bytes()))
-    };
-    let mut words = sql
-        .split(|byte| byte.is_ascii_whitespace() || b"();".contains(byte))
-        .filter(|word| !word.is_empty());
+    let mut words = words(sql);
     let mut verb = words.next()?;
     if is_one_of(verb, &["with"]) {
         verb = words.find(|word| is_one_of(word, &VERBS))?;
@@ -56,6 +75,22 @@ fn table(sql: &[u8]) -> Option<(bool, &[u8])> {
 
 #[cfg(test)]
 mod tests {
+    #[test]
+    fn name_is_that_of_the_written_table() {
+        for (sql, expected) in [
+            (
+                "/* c */ INSERT INTO shop.\"Sale\"(id) VALUES (1)",
+                Some("Sale"),
+            ),
+            ("TRUNCATE TABLE ONLY sale, item", Some("sale")),
+            ("COPY sale (id) FROM STDIN", Some("sale")),
+            ("DROP TABLE IF EXISTS `sale`", Some("sale")),
+            ("CALL sell(1)", None),
+        ] {
+            assert_eq!(super::name(sql.as_bytes()).as_deref(), expected, "{sql}");
+        }
+    }
+
     #[test]
     fn writes_have_the_same_target_only_if_they_write_the_same_table() {
         let of = |sql: &str| super::of(sql.as_bytes());

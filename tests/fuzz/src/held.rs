@@ -126,8 +126,6 @@ pub fn check_held(program: &[u8]) {
         isolation: Isolation::ReadCommitted,
         reads_wait: input.u8() % 2 == 1,
         lock_wait: Duration::from_secs(10),
-        has_all_checks: true,
-        has_level: false,
         copied_settings: Vec::new(),
         has_written: server::HAS_WRITTEN,
         mark: "mark",

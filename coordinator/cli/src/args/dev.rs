@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 
-use clap::Args;
+use clap::{ArgAction, Args};
 
 use super::{
     HeldReads, MySqlOptions, ProxyMode, Settings, proxy::table_and_trigger, values::listen_address,
@@ -20,8 +20,8 @@ directory, and the next run on the same port continues it and rolls back what wa
 
 With --database, connect your service, migrations and tests to the proxy, which serves every database
 of that server. An empty database, and one that you did not name, gets Accede's tables only when a
-global transaction or a message first needs them. New tables need no further step. Set ACCEDE_SAFETY=1,
-as in production. Without it, the proxy has ACCEDE_CHECKS=all, unless you set that to warn.
+global transaction or a message first needs them. New tables need no further step. A tool that
+does not load Accede's package needs a mark to write, such as PGOPTIONS='-c accede.xid=local'.
 
 Examples:
   accede dev --database postgres://app:secret@localhost:5432/shop
@@ -39,7 +39,7 @@ pub(crate) struct Dev {
     /// How a local transaction ends inside a global one. MySQL and MariaDB have only `at`.
     #[arg(long, value_enum, default_value_t = ProxyMode::At, requires = "database")]
     pub(crate) mode: ProxyMode,
-    /// With --mode held, what a read does about rows that are undecided. [default: wait with ACCEDE_SAFETY=1, else nowait]
+    /// With --mode held, what a read does about rows that are undecided. [default: wait]
     #[arg(long, value_enum, value_name = "RULE")]
     pub(crate) reads: Option<HeldReads>,
     /// With --mode held, commit the database of this name last, without preparing. Without a name, each one.
@@ -61,8 +61,9 @@ pub(crate) struct Dev {
     /// Accept a trigger whose effects a rollback cannot undo. May be repeated.
     #[arg(long, value_name = "TABLE:TRIGGER", value_parser = table_and_trigger, requires = "database")]
     pub(crate) allow_trigger: Vec<(String, String)>,
-    /// Refuse writes without an XID, unless accede.xid is 'local'. ACCEDE_SAFETY=1 implies this.
-    #[arg(long, requires = "database")]
+    /// Refuse writes that have neither an XID nor a mark. With =false they run, and survive any rollback.
+    #[arg(long, value_name = "BOOL", default_value_t = true, default_missing_value = "true",
+          num_args = 0..=1, require_equals = true, action = ArgAction::Set, requires = "database")]
     pub(crate) require_transaction: bool,
     #[command(flatten)]
     pub(crate) mysql: MySqlOptions,

@@ -4,7 +4,7 @@ use std::{net::SocketAddr, num::NonZeroUsize, ops::RangeInclusive, path::PathBuf
 
 use accede_proxy::{Address, Mode};
 use accede_rm_agent::mariadb::AtPoolBuilder;
-use clap::{Args, ValueEnum};
+use clap::{ArgAction, Args, ValueEnum};
 
 use super::{AgentOptions, values::listen_address};
 
@@ -22,7 +22,7 @@ Examples:
   accede proxy postgres://agent@db/orders --listen 127.0.0.1:6543 --http-listen 127.0.0.1:6580
   accede proxy postgres://app@db/orders --mode xa --listen /run/accede/.s.PGSQL.6543
   accede schema create mysql://owner@db/orders
-  accede proxy mysql://agent@db/orders --require-transaction --escrow-column stock:count:0..")]
+  accede proxy mysql://agent@db/orders --escrow-column stock:count:0..")]
 pub(crate) struct Proxy {
     /// The database, as postgres://… or mysql://…, with the user that undoes rows.
     #[arg(env = "PROXY_DATABASE_URL", hide_env_values = true, value_parser = super::values::trimmed)]
@@ -59,8 +59,9 @@ pub(crate) struct Proxy {
     /// The number of worker threads.
     #[arg(long, value_name = "N", default_value = "1")]
     pub(crate) threads: NonZeroUsize,
-    /// Refuse writes without an XID, unless accede.xid is 'local'. ACCEDE_SAFETY=1 implies this.
-    #[arg(long)]
+    /// Refuse writes that have neither an XID nor a mark. With =false they run, and survive any rollback.
+    #[arg(long, value_name = "BOOL", default_value_t = true, default_missing_value = "true",
+          num_args = 0..=1, require_equals = true, action = ArgAction::Set)]
     pub(crate) require_transaction: bool,
     #[command(flatten)]
     pub(crate) held: HeldOptions,
@@ -113,7 +114,7 @@ pub(crate) struct HeldOptions {
     /// How long a session is held before its global transaction is rolled back. [default: 60s]
     #[arg(long, value_name = "DURATION", value_parser = max_hold)]
     pub(crate) max_hold: Option<Duration>,
-    /// What a read does about rows that an undecided global transaction has changed. [default: wait with ACCEDE_SAFETY=1, else nowait]
+    /// What a read does about rows that an undecided global transaction has changed. [default: wait]
     #[arg(long, value_enum, value_name = "RULE")]
     pub(crate) reads: Option<HeldReads>,
     /// The weakest isolation level of a held session. [default: read-committed]

@@ -78,9 +78,6 @@ impl Banner<'_> {
         if address.port() != DEFAULT_PORT {
             lines.push(format!("  export ACCEDE_COORDINATOR=http://{address}"));
         }
-        if !self.urls.is_empty() {
-            lines.push("  export ACCEDE_SAFETY=1".to_owned());
-        }
         if self.secret.is_random {
             lines.push(format!("  export WEBHOOK_SECRET={}", self.secret.text));
         }

@@ -56,6 +56,8 @@ struct State {
     is_released: bool,
     /// A client has logged in since it was last released.
     is_visited: bool,
+    /// What `schema check` finds in it has been printed.
+    is_checked: bool,
     attached: Option<Attached>,
 }
 
@@ -152,6 +154,20 @@ impl Database {
         }
     }
 
+    /// Lets go of the database if a statement that has not passed the proxy waits to drop, copy or
+    /// rename it. PostgreSQL waits 5 s for the other sessions to end.
+    pub(super) async fn release_if_wanted(&self) {
+        let mut state = self.state.lock().await;
+        let is_wanted = match (&mut state.attached, self.server.dialect().is_wanted_alone) {
+            (Some(attached), Some(sql)) => attached.session.rows(sql).await,
+            _ => return,
+        };
+        drop(state);
+        if is_wanted.is_ok_and(|rows| !rows.is_empty()) {
+            self.release().await;
+        }
+    }
+
     /// Gives the database's branches a moment to finish, and closes this process's connections.
     pub(super) async fn release(&self) {
         let mut state = self.state.lock().await;
@@ -195,6 +211,12 @@ impl Database {
             }
             if state.attached.is_none() {
                 state.attached = self.attach(need).await?;
+            }
+            if state.attached.is_some()
+                && !std::mem::replace(&mut state.is_checked, true)
+                && let Err(error) = self.server.report_findings(&self.name).await
+            {
+                tracing::warn!(database = self.name, %error, "cannot check the database");
             }
             let captures = matches!(need, Need::Capture | Need::CaptureUnlessEmpty);
             match &mut state.attached {
@@ -314,14 +336,14 @@ impl Database {
     }
 
     async fn detach(&self, state: &mut State) {
-        let Some(attached) = state.attached.take() else {
-            return;
-        };
+        // Held mode has a session for the catalog even in a database without an agent.
         if let Err(error) = self.server.detach(&self.name).await {
             tracing::warn!(database = self.name, %error, "cannot close the proxy's sessions");
         }
-        attached.agent.shutdown().await;
-        attached.session.close().await;
+        if let Some(attached) = state.attached.take() {
+            attached.agent.shutdown().await;
+            attached.session.close().await;
+        }
     }
 }
 

@@ -124,6 +124,7 @@ impl Databases {
 async fn keep_refreshing(databases: Weak<Databases>) {
     while let Some(all) = databases.upgrade().map(|databases| databases.all()) {
         for database in all {
+            database.release_if_wanted().await;
             // The agent reports a database that is down, and the next client gets any other error.
             let _ = database.refresh(false).await;
         }

@@ -32,6 +32,9 @@ pub(super) struct Dialect {
     /// Takes the lock of the process that serves the database. If another has it, the statement
     /// times out or selects 0. The wait lets the server notice that a killed process is gone.
     pub(super) take_over: &'static str,
+    /// Selects a row if a statement waits for all sessions to leave the database, on a server where
+    /// one can.
+    pub(super) is_wanted_alone: Option<&'static str>,
     /// Selects the quoted name of each `accede_meta` in the database.
     pub(super) metas: &'static str,
     /// Selects the fields of [`Contents`](super::prepare::Contents).

@@ -1,12 +1,15 @@
 //! One database server, and the proxy for all its databases.
 
-use std::{net::SocketAddr, sync::Arc, time::Duration};
+use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 
 use accede_proxy::{
     Address, Config, Error, HeldConfig, MySqlConfig,
     server::{MySqlServerProxy, Notice, ServerProxy},
 };
-use accede_rm_agent::{AtPool, RmAgent, RmAgentBuilder, mariadb};
+use accede_rm_agent::{
+    AtPool, RmAgent, RmAgentBuilder, mariadb,
+    schema::{self, HeldProxy, Severity},
+};
 use tokio::sync::mpsc;
 use uuid::Uuid;
 
@@ -18,10 +21,10 @@ use super::{
     url::DatabaseUrl,
 };
 use crate::{
-    args::{Dev, MySqlOptions, ProxyMode},
+    args::{Dev, HeldReads, MySqlOptions, ProxyMode},
     client::Target,
     failure::Failure,
-    proxy,
+    output, view,
 };
 
 const LOCK_TIMEOUT: Duration = Duration::from_secs(10);
@@ -33,6 +36,7 @@ pub(super) struct Server {
     /// The URLs that name this server. There is at least one.
     pub(super) urls: Vec<DatabaseUrl>,
     proxy: Proxy,
+    held: Option<HeldConfig>,
     allowed_triggers: Vec<(String, String)>,
     mysql: MySqlOptions,
     /// The proxy runs in AT mode on PostgreSQL.
@@ -91,7 +95,7 @@ impl Server {
             let named = &common.given.commit_last;
             held.commits_last = !prepares || named.as_deref() == Some("");
             held.last_database.clone_from(named);
-            held.reads_wait = proxy::reads_wait(common.given.reads);
+            held.reads_wait = common.given.reads != Some(HeldReads::Nowait);
             held
         });
         let config = Config {
@@ -102,13 +106,13 @@ impl Server {
             tls: None,
             insecure: common.insecure,
             max_connections: MAX_CONNECTIONS,
-            requires_transaction: proxy::requires_transaction(common.given.require_transaction),
+            requires_transaction: common.given.require_transaction,
         };
         let (commits_last, named) = (held.is_some() && !prepares, urls.clone());
         let proxy = match kind {
             Kind::Postgres => {
                 let url_of = move |name: &str| url_of(&named, name);
-                let proxy = ServerProxy::start(config, held, url_of, notices);
+                let proxy = ServerProxy::start(config, held.clone(), url_of, notices);
                 proxy.await.map(Proxy::Postgres)
             }
             Kind::MySql => {
@@ -120,6 +124,7 @@ impl Server {
         };
         Ok(Self {
             proxy: proxy.map_err(cannot_listen)?,
+            held,
             urls,
             allowed_triggers: common.given.allow_trigger.clone(),
             mysql: common.given.mysql.clone(),
@@ -169,6 +174,32 @@ impl Server {
                 Ok(agent)
             }
         }
+    }
+
+    /// In held mode, prints the problems and warnings that `accede schema check` would.
+    pub(super) async fn report_findings(
+        &self,
+        database: &str,
+    ) -> Result<(), accede_rm_agent::Error> {
+        let Some(held) = &self.held else {
+            return Ok(());
+        };
+        let proxy = HeldProxy {
+            commits_last: held.commits_last || held.last_database.as_deref() == Some(database),
+            // The server's limits matter under load, which a development proxy does not get.
+            max_sessions: 1,
+            copies_settings: false,
+            allowed_triggers: self.allowed_triggers.clone(),
+        };
+        let mut findings = schema::check_held(&self.url_of(database), &proxy).await?;
+        findings.retain(|finding| finding.severity != Severity::Note);
+        if !findings.is_empty() {
+            let findings = view::findings(&findings);
+            let text = format!("Held sessions may fail in the database {database:?}.{findings}\n");
+            // A write error is ignored, because there is nowhere to report it.
+            let _ = output::write_line(&mut io::stderr().lock(), &text);
+        }
+        Ok(())
     }
 
     /// Makes the proxy give up the pool of a database's agent.

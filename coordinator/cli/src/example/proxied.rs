@@ -23,7 +23,7 @@ const PLACEHOLDER: &str = "{{accede}}";
 /// Where a project keeps its own clone of the repository, if it needs one.
 const OWN_CLONE: &str = "accede-source";
 /// The command that runs the coordinator and the proxy for the example.
-const DEV: &str = "ACCEDE_SAFETY=1 accede dev --database postgres://postgres@127.0.0.1:5432/wallet \
+const DEV: &str = "accede dev --database postgres://postgres@127.0.0.1:5432/wallet \
                    --database postgres://postgres@127.0.0.1:5432/booking";
 
 /// The language-specific parts of a starter project.
@@ -168,8 +168,6 @@ done
 
 {install}
 
-# This refuses the mistakes that could commit half of a transaction.
-export ACCEDE_SAFETY=1
 DATABASE_URL="$proxy/wallet" {wallet} &
 wallet=$!
 DATABASE_URL="$proxy/booking" {booking} &

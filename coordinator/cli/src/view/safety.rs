@@ -22,7 +22,8 @@ impl Serialize for SafetyView {
             json!({
                 "kind": it.kind, "name": it.name, "library": it.library, "version": it.version,
                 "mode": it.mode, "safety": it.safety, "count": it.count, "hosts": it.hosts,
-                "unmarked_writes": it.unmarked_writes, "silent_ms": it.silent_ms,
+                "opted_out": it.opted_out, "unmarked_writes": it.unmarked_writes,
+                "refused_writes": it.refused_writes, "silent_ms": it.silent_ms,
                 "remedy": safety::remedy(it),
             })
         });
@@ -35,21 +36,23 @@ impl Serialize for SafetyView {
 
 impl SafetyView {
     pub(crate) fn to_text(&self, output: Output) -> String {
-        let mut parts = self.tables(output);
+        let mut parts = self.parts(output);
         let remedies = self.0.processes.iter().filter_map(safety::remedy);
         let remedies = Vec::from_iter(remedies.map(|text| escape::line(&text).to_string()));
         parts.push(match (self.0.processes.len(), remedies.len()) {
             (0, _) => "No process has contacted this leader yet.".to_owned(),
-            (_, 0) => "All of these have the safety level. A service is listed only once it has \
-                       begun a transaction, or got a call from a service at the level."
-                .to_owned(),
+            (_, 0) => {
+                "None of these has opted out of a safe default. A service is listed only once \
+                       it has begun a transaction, or got a call in one."
+                    .to_owned()
+            }
             _ => remedies.join("\n"),
         });
         parts.join("\n\n")
     }
 
-    /// The processes and the databases, each if there are any.
-    pub(super) fn tables(&self, output: Output) -> Vec<String> {
+    /// The processes, the databases and the warnings about refused writes, if there are any.
+    pub(super) fn parts(&self, output: Output) -> Vec<String> {
         let ProcessList {
             processes,
             databases,
@@ -67,6 +70,9 @@ impl SafetyView {
             (of_databases, databases.len()),
         ];
         let filled = tables.iter().filter(|(_, rows)| *rows > 0);
-        filled.map(|(table, _)| trimmed(table)).collect()
+        let refusals = processes.iter().filter_map(safety::refusals);
+        let warnings = refusals.map(|text| format!("Warning: {}", escape::line(&text)));
+        let tables = filled.map(|(table, _)| trimmed(table));
+        tables.chain(warnings).collect()
     }
 }

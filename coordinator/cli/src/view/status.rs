@@ -129,7 +129,7 @@ impl StatusView {
         if !self.resources.is_empty() {
             parts.push(self.resources_table(output));
         }
-        parts.extend(self.safety.iter().flat_map(|it| it.tables(output)));
+        parts.extend(self.safety.iter().flat_map(|it| it.parts(output)));
         parts.extend(
             self.warnings
                 .iter()

@@ -20,6 +20,7 @@ const ROWS: [(&str, &str, &[&str]); 5] = [
             "rolled_back",
             "stuck",
             "refusals",
+            "refused_writes",
         ],
     ),
     (

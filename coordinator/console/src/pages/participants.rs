@@ -1,5 +1,5 @@
-//! The participants page: databases, actions and the agents that serve them, and who has the safety
-//! level.
+//! The participants page: databases, actions and the agents that serve them, and who has opted
+//! out of a safe default.
 
 use std::cmp::Reverse;
 
@@ -42,21 +42,23 @@ fn protection(list: &ProcessList) -> Markup {
     let columns = [
         "Process",
         "Version",
-        "Safety",
+        "Opted out",
         "#Unmarked writes",
         "#Last seen",
     ];
     let processes = list.processes.iter();
     let rows = processes.clone().map(|group| {
-        let [name, kind, version, _, level, unmarked, hosts, seen] = safety::row(group);
+        let [name, kind, version, _, opted_out, unmarked, hosts, seen] = safety::row(group);
         [
             html! { (user(&name)) div.soft { (user(&kind)) ", " (user(&hosts)) } },
             html! { (user(&version)) div.soft { (user(&group.mode)) } },
-            html! { @if group.safety == 0 { span.st.stuck { (level) } } @else { (level) } },
+            html! { @if group.safety == 0 { span.st.stuck { (user(&opted_out)) } } @else { (user(&opted_out)) } },
             html! { (unmarked) },
             html! { (seen) },
         ]
     });
+    let advice = processes.flat_map(|it| [safety::remedy(it), safety::refusals(it)]);
+    let advice = advice.flatten();
     let databases = list
         .databases
         .iter()
@@ -65,7 +67,7 @@ fn protection(list: &ProcessList) -> Markup {
         section #safety {
             h2 { "Safety" }
             (table(columns, rows, "No process has contacted this leader yet."))
-            @for remedy in processes.filter_map(safety::remedy) { p { (user(&remedy)) } }
+            @for advice in advice { p { (user(&advice)) } }
         }
         section #replication {
             h2 { "Replication" }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use accede_proto::v1::{Empty, ProcessList, processes_server::Processes};
+use accede_proto::v1::{Empty, ProcessGroup, ProcessList, processes_server::Processes};
 use axum::{
     extract::{Request, State},
     middleware::Next,
@@ -20,7 +20,19 @@ pub(super) struct ProcessesService(pub(super) Arc<ServerContext>);
 #[tonic::async_trait]
 impl Processes for ProcessesService {
     async fn list(&self, _: tonic::Request<Empty>) -> Result<tonic::Response<ProcessList>, Status> {
-        Ok(tonic::Response::new(self.0.processes.list()))
+        let mut list = self.0.processes.list();
+        if !self.0.config.seata_xa_strict {
+            list.processes.push(ProcessGroup {
+                kind: "coordinator".to_owned(),
+                name: "accede".to_owned(),
+                library: "rust".to_owned(),
+                version: env!("CARGO_PKG_VERSION").to_owned(),
+                count: 1,
+                opted_out: vec!["seata_xa_strict=false".to_owned()],
+                ..ProcessGroup::default()
+            });
+        }
+        Ok(tonic::Response::new(list))
     }
 }
 

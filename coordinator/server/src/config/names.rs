@@ -2,7 +2,8 @@
 
 use super::{Place, SETTINGS, Setting, VARIABLE_PREFIX, secrets};
 
-/// Environment variables that start with `ACCEDE_` but are not among the daemon's settings.
+/// Environment variables that start with `ACCEDE_` but are not among the daemon's settings. Nothing
+/// reads `ACCEDE_CHECKS` and `ACCEDE_SAFETY`, but they must not keep a daemon from starting.
 const OF_COMMANDS: [&str; 7] = [
     "ACCEDE_CHECKS",
     "ACCEDE_COORDINATOR",

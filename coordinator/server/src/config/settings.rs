@@ -193,7 +193,7 @@ impl ServerConfig {
             seata_listen: None,
             seata_registry: Vec::new(),
             seata_plain_xids: None,
-            seata_xa_strict: false,
+            seata_xa_strict: true,
             dtm_listen: None,
             dtm_grpc_listen: None,
             dtm_registry: Vec::new(),

@@ -319,7 +319,7 @@ pub static SETTINGS: [Setting; 46] = [
         flag: "seata-xa-strict",
         allowed: "true or false",
         about: "Roll back the whole transaction when a Seata client reports that an XA branch has \
-         failed or was rolled back locally.",
+         failed or was rolled back locally. Otherwise the transaction can commit without that branch.",
         kind: Kind::Switch,
     },
     Setting {

@@ -34,8 +34,8 @@ use table::{
     FSYNCS, LATE_RETRIES, LEADER, LOG_BYTES, LOG_INDEX, MEMBERS, MEMBERS_PRESENT, OPEN_ORDERS,
     ORPHANS, PAYLOAD_BYTES, PLAIN_WAIT_LONGEST, PREPARE_FAILURES, PROMISES, PROMISES_ALONE,
     PROMISES_IMPOSSIBLE, PROMISES_OLDEST, QUEUE, REFUSALS, REFUSED_COPIES, REFUSED_LOGINS,
-    REGISTRATION_FAILURES, RELOAD_FAILED, REWOUND, ROLLED_BACK, ROW_LOCKS, SEGMENTS,
-    SERVER_CHANGES, SESSIONS, SNAPSHOT_INDEX, SPANS, STEPS_OVER, STORE_FAILURES, STUCK,
+    REFUSED_WRITES, REGISTRATION_FAILURES, RELOAD_FAILED, REWOUND, ROLLED_BACK, ROW_LOCKS,
+    SEGMENTS, SERVER_CHANGES, SESSIONS, SNAPSHOT_INDEX, SPANS, STEPS_OVER, STORE_FAILURES, STUCK,
     TRANSACTIONS, UNATTACHED, UNDO_MISSING, UPTIME, WAITING, WORKERS,
 };
 pub use table::{Kind, Metric, TABLE};
@@ -100,6 +100,7 @@ pub(crate) struct Reading {
     pub(crate) store: StoreReading,
     pub(crate) databases: crate::databases::Counts,
     pub(crate) access: crate::access::Health,
+    pub(crate) refused_writes: u64,
     pub(crate) queued: usize,
     pub(crate) leader: bool,
     /// The number of voting members, and how many of them respond.
@@ -243,6 +244,7 @@ impl Metrics {
             (&PREPARE_FAILURES, log.prepare_failures),
             (&STORE_FAILURES, reading.store.maintenance_failures),
             (&SERVER_CHANGES, reading.databases.server_changes),
+            (&REFUSED_WRITES, reading.refused_writes),
             (&REFUSED_LOGINS, reading.access.refused_logins),
         ] {
             let counter = self.recorder.register_counter(&key(metric, ""), &METADATA);
@@ -348,6 +350,7 @@ mod tests {
             store: StoreReading::default(),
             databases: crate::databases::Counts::default(),
             access: crate::access::Health::default(),
+            refused_writes: 0,
             queued: 7,
             leader: true,
             voters: (3, 2),

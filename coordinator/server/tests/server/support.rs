@@ -143,7 +143,7 @@ impl Tm {
         Self::open(tm_stream(daemon).await, process, worker).await
     }
 
-    /// Connects as a client at the safety level does, which has sent begins up to this XID before.
+    /// Connects as a client does that has sent begins up to this XID before.
     pub(crate) async fn connect_at_level(
         daemon: &Daemon,
         (process, worker): (u64, Option<u32>),

@@ -115,9 +115,9 @@ fn demand_for_security_that_cannot_be_met_is_refused() {
 }
 
 #[test]
-fn authorities_that_are_not_used_get_a_warning() {
-    let url = parse("postgres://h/d?sslrootcert=-----BEGIN", &[]).unwrap();
-    assert!(url.warnings()[0].contains("sslrootcert has no effect"));
+fn authorities_that_would_not_be_used_are_refused() {
+    let error = parse("postgres://h/d?sslrootcert=-----BEGIN", &[]).unwrap_err();
+    assert!(error.contains("sslrootcert has no effect"), "{error}");
 }
 
 #[test]

@@ -2,8 +2,6 @@
 
 use std::path::{Path, PathBuf};
 
-use accede_proto::checks;
-
 use super::{Kind, Options, Target, options::Given};
 
 const HOW_TO_USE_TLS: &str = "for TLS, write sslmode=require or verify-full on PostgreSQL, or \
@@ -13,17 +11,13 @@ const NOT_PINNED: &str = "the database URL verifies the certificate's authority 
     and Accede's own connections trust the public authorities too, so they would accept any public \
     certificate; write sslmode=verify-full";
 
-const HOW_TO_PIN: &str = "if the certificate names no host, name its authority with sslrootcert=FILE \
-    and set ACCEDE_SAFETY=1, which then trusts no other";
-
-const HOW_TO_PIN_AT_THE_LEVEL: &str =
+const HOW_TO_PIN: &str =
     "if the certificate names no host, name its authority with sslrootcert=FILE instead";
 
 const NOT_VERIFIED: &str = "sslrootcert has no effect with sslmode=prefer, which is the default and \
     verifies no certificate; write sslmode=verify-full";
 
-const HOW_TO_VERIFY_CA: &str =
-    "if the certificate names no host, write sslmode=verify-ca and set ACCEDE_SAFETY=1";
+const HOW_TO_VERIFY_CA: &str = "if the certificate names no host, write sslmode=verify-ca";
 
 const HOW_TO_USE_SOCKET: &str =
     "a Unix socket needs no TLS, so you can also write sslmode=disabled";
@@ -37,7 +31,8 @@ pub enum TlsMode {
     Prefer,
     /// TLS with any certificate.
     Require,
-    /// A trusted authority must have signed the certificate.
+    /// An authority of the URL's own must have signed the certificate. sqlx would trust the public
+    /// ones too, so its connections take a tunnel.
     VerifyCa,
     /// The certificate must also name the host.
     VerifyFull,
@@ -55,8 +50,6 @@ pub enum Authorities {
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) struct Tls {
     pub(crate) mode: TlsMode,
-    /// Whether sqlx's connections must trust nothing but `authorities`, which takes a tunnel.
-    pub(crate) is_pinned: bool,
     pub(crate) authorities: Authorities,
     pub(crate) certificate: Option<PathBuf>,
     pub(crate) key: Option<PathBuf>,
@@ -112,30 +105,17 @@ impl Tls {
         if kind == Kind::Postgres && target.socket.is_some() {
             mode = TlsMode::Disable;
         }
-        // Without the level, a public certificate has always been accepted beside the file's.
-        let is_pinned = checks::has_level()
-            && mode == TlsMode::VerifyCa
-            && authorities.is_some()
-            && target.socket.is_none();
         let weakness = match mode {
             TlsMode::VerifyCa if target.socket.is_some() => Some((NOT_PINNED, HOW_TO_USE_SOCKET)),
-            TlsMode::VerifyCa if is_pinned => None,
-            TlsMode::VerifyCa if checks::has_level() => Some((NOT_PINNED, HOW_TO_PIN_AT_THE_LEVEL)),
-            TlsMode::VerifyCa => Some((NOT_PINNED, HOW_TO_PIN)),
+            TlsMode::VerifyCa if authorities.is_none() => Some((NOT_PINNED, HOW_TO_PIN)),
             TlsMode::Prefer if names_authorities => Some((NOT_VERIFIED, HOW_TO_VERIFY_CA)),
             _ => None,
         };
         if let Some((weakness, alternative)) = weakness {
-            if checks::has_level() {
-                return Err(format!(
-                    "{weakness}, which ACCEDE_SAFETY=1 requires; {alternative}"
-                ));
-            }
-            options.warnings.push(format!("{weakness}; {alternative}"));
+            return Err(format!("{weakness}; {alternative}"));
         }
         Ok(Self {
             mode,
-            is_pinned,
             authorities: authorities.unwrap_or(Authorities::System),
             certificate: certificate.filter(|_| mode != TlsMode::Disable),
             key: key.filter(|_| mode != TlsMode::Disable),

@@ -63,7 +63,7 @@ impl Session<'_> {
 
     /// Updates the local transaction's writes, and acts on the loss that this shows.
     pub(super) async fn judge(&mut self, update: impl FnOnce(&mut Writes) -> Option<Loss>) {
-        let loss = update(&mut self.writes).and_then(loss::judge);
+        let loss = update(&mut self.writes).inspect(loss::log);
         if let (Some(loss), Some(pool)) = (loss, &self.pool) {
             let repeats = &self.shared.clients.repeats;
             if !Box::pin(repeats.add(&loss, CommitBlock::register(pool, loss.xid))).await {

@@ -3,14 +3,15 @@
 //! | The statement | Without an XID | Under an XID | `local` | `closed` |
 //! |---|---|---|---|---|
 //! | only reads | relayed | relayed | relayed | relayed |
-//! | writes or locks rows | relayed | run by the agent | relayed after a wait | refused |
+//! | writes or locks rows | refused if it writes | run by the agent | relayed after a wait | refused |
 //! | commits | relayed | commits the branch | relayed | relayed |
-//! | is anything else | relayed | refused | relayed, after a wait if it may write | refused |
+//! | is anything else | refused if it destroys rows | refused | relayed, after a wait if it may write | refused |
 
 use accede_proxy_wire::{
-    Scope,
+    Scope, guard,
     loss::Writes,
     mysql::{Error, Part, Response, Shape, answer::Correction, codes, status},
+    target,
 };
 use accede_rm_agent::proxied::mysql::normalize;
 use bytes::Bytes;
@@ -21,7 +22,7 @@ use crate::{
     long_text::reading,
     mysql::{
         Served,
-        classify::{Kind, Piece, Set, classify, first_word},
+        classify::{Dropped, Kind, Piece, Set, classify, first_word},
         failure::Failure,
         link::query_command,
     },
@@ -178,23 +179,34 @@ impl Session<'_> {
             !may_be_several && (first == Kind::Write || word.eq_ignore_ascii_case("select"));
         let is_worth_reading = !is_enough && (requires || sql.len() < LONG_TEXT_BYTES);
         let pieces = is_worth_reading.then(|| read(sql, self.ansi_quotes.unwrap_or_default()));
-        let kinds = match pieces {
-            Some(Ok((_, pieces))) => pieces.into_iter().map(|piece| piece.kind).collect(),
+        let pieces = pieces.and_then(Result::ok).map(|(_, pieces)| pieces);
+        // Tests create and drop their databases through the proxy of `accede dev`.
+        let serves_one = matches!(self.shared.served, Served::One(_));
+        let is_write = |piece: &&Piece| match piece.drops {
+            Some(dropped) => dropped == Dropped::Rows || serves_one,
+            None => piece.kind.writes_rows(),
+        };
+        let first_write = match &pieces {
+            Some(pieces) => pieces.iter().find(is_write).map(|piece| piece.start),
+            // An executable comment, as in a dump, hides what the statement drops.
+            None => matches!(&first, Kind::Other(word) if word == "DROP" || word == "ALTER")
+                .then_some(0),
+        };
+        let kinds: Vec<_> = match pieces {
+            Some(pieces) => pieces.into_iter().map(|piece| piece.kind).collect(),
             // What follows the first statement is unknown.
             _ if may_be_several => vec![first, Kind::Other("EXECUTE".to_owned())],
             _ => vec![first],
         };
         let writes_rows = kinds.iter().any(Kind::writes_rows);
-        if self.scope == Scope::Plain && writes_rows {
+        if self.scope == Scope::Plain && (writes_rows || first_write.is_some()) {
             self.server.writer.note_unmarked_write();
-        }
-        if requires && writes_rows {
-            return Err(Error::unsupported(
-                "this write has no XID, but the proxy runs with ACCEDE_SAFETY=1 or \
-                 --require-transaction; pass the XID on to this service. For work outside global \
-                 transactions, SET accede.xid = 'local', or connect as USER~local",
-            )
-            .into());
+            if requires {
+                let table = sql.get(first_write.unwrap_or(0)..).and_then(target::name);
+                let reason = guard::reason(table.as_deref(), "connect as USER~local");
+                self.server.writer.note_refused_write(&reason);
+                return Err(Error::unsupported(reason).into());
+            }
         }
         let had_plain_work = self.has_plain_work;
         for kind in &kinds {

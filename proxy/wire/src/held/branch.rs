@@ -23,10 +23,6 @@ pub struct Options {
     pub reads_wait: bool,
     /// How long they do so.
     pub lock_wait: Duration,
-    /// The proxy has `ACCEDE_CHECKS=all`, or the safety level.
-    pub has_all_checks: bool,
-    /// The proxy has the safety level.
-    pub has_level: bool,
     /// The settings that are copied between sessions, although no statement names them.
     pub copied_settings: Vec<String>,
     /// An SQL condition that the transaction has written or locked rows.

@@ -34,6 +34,9 @@ pub trait Host: Send {
     /// Notes a write that has neither an XID nor the mark `local`.
     fn note_unmarked_write(&self) {}
 
+    /// Notes that such a write has got this error.
+    fn note_refused_write(&self, _error: &ErrorResponse) {}
+
     /// The current time.
     fn now(&self) -> Instant;
 

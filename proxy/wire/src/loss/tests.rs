@@ -48,16 +48,12 @@ fn apply(writes: &mut Writes, event: &str) -> Option<Loss> {
     None
 }
 
-fn verdict(loss: Option<Loss>) -> String {
-    let Some(loss) = loss else {
-        return "none".to_owned();
-    };
-    let kind = match loss {
-        _ if loss.is_deliberate => "deliberate",
-        _ if loss.is_certain => "certain",
-        _ => "suspected",
-    };
-    kind.to_owned() + loss.repeatable.map_or("", |_| ", repeatable")
+fn verdict(loss: Option<Loss>) -> &'static str {
+    match loss.map(|loss| loss.repeatable) {
+        None => "none",
+        Some(None) => "lost",
+        Some(Some(_)) => "repeatable",
+    }
 }
 
 #[test]

@@ -41,6 +41,7 @@ impl<R: Rules> Session<R> {
         if !self.own.is_empty() {
             io.to_server.extend_from_slice(&self.own.split());
         }
+        self.script.insert_due_part(&mut io.from_client);
         let Some(header) = Header::read(&io.from_client)? else {
             return Ok(false);
         };
@@ -54,7 +55,7 @@ impl<R: Rules> Session<R> {
                     bytes: header.size(),
                     is_dropped: verdict == Verdict::Drop,
                 };
-                if is_own_batch && verdict == Verdict::Pass {
+                if is_own_batch && verdict == Verdict::Pass && !self.script.goes_on() {
                     self.start_shortcut_after_query(header);
                 }
             }
@@ -154,7 +155,7 @@ impl<R: Rules> Session<R> {
         };
         let statement = match statement {
             Statement::NeedsXid(_) if self.scope() == Scope::Plain => {
-                Statement::Invalid(guard::lost_xid())
+                Statement::Invalid(guard::unmarked_write(None))
             }
             Statement::NeedsXid(statement) => *statement,
             Statement::Outside { then, .. } if tag == PARSE => *then,
@@ -220,6 +221,9 @@ impl<R: Rules> Session<R> {
                 return Ok(self.refuse(tag, refusal));
             }
             Statement::HiddenEnd(error) if self.must_intercept_commit() => {
+                if self.start_script(header) {
+                    return Ok(Verdict::Drop);
+                }
                 return Ok(self.refuse(tag, error));
             }
             Statement::Work
@@ -231,6 +235,9 @@ impl<R: Rules> Session<R> {
                     return Ok(verdict);
                 }
                 self.join(tag, isolation);
+                if runs && !is_read && self.lacks_xid() && self.scope() == Scope::Plain {
+                    self.watch_tables(tag);
+                }
             }
             _ if !runs => {}
             Statement::SetScope(_) | Statement::ShowState if !self.is_up_to_date() => {
@@ -267,8 +274,12 @@ impl<R: Rules> Session<R> {
                 self.rules.note(Event::RollbackToSavepoint);
                 self.transaction.must_rejoin = true;
             }
-            // The statement may be RESET ALL, which would lift the requirement on the server.
-            Statement::Neutral if self.lacks_xid() => self.transaction.must_rejoin = true,
+            // The statement may be RESET ALL, which would lift the requirement on the server, or
+            // CLOSE ALL, which would end the watch.
+            Statement::Neutral if self.lacks_xid() => {
+                self.transaction.must_rejoin = true;
+                self.check_tables(tag);
+            }
             Statement::Deallocate(None) => self.prepared.clear(),
             _ => {}
         }
@@ -456,6 +467,9 @@ impl<R: Rules> Session<R> {
             // level cannot be changed.
             let set = format!("SET TRANSACTION ISOLATION LEVEL {level}");
             self.send_command(&set, &owner, Effect::None);
+        }
+        if scope != Scope::Plain {
+            self.check_tables(tag);
         }
         let transaction = &self.transaction;
         let has_run = transaction.is_late || transaction.target.is_some();

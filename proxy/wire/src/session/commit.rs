@@ -49,7 +49,7 @@ impl<R: Rules> Session<R> {
     /// Returns whether a commit was started.
     pub(super) fn start_commit(&mut self, trigger: Trigger) -> bool {
         let can_commit = self.transaction.status == Status::Open || trigger == Trigger::Doubts;
-        if can_commit && self.is_checked() {
+        if can_commit && (self.is_checked() || self.transaction.watches_tables) {
             self.open_commit(trigger, None);
         }
         self.commit.is_some()
@@ -204,6 +204,7 @@ impl<R: Rules> Session<R> {
 
     pub(super) fn fail_commit(&mut self, trigger: Trigger, error: ErrorResponse) {
         self.discard_buffered();
+        self.script.abandon();
         if trigger == Trigger::Doubts {
             self.send_refusal(error);
         } else {

@@ -38,6 +38,7 @@ impl<R: Rules> Session<R> {
 
     /// Notes an error on its way to the client.
     pub(super) fn note_error(&mut self, error: &ErrorResponse) {
+        self.script.abandon();
         let Some(xid) = self.transaction.joined.xid().or(self.xid()) else {
             return;
         };

@@ -96,6 +96,9 @@ impl<R> Session<R> {
     pub(super) fn reply_ready(&mut self) {
         self.has_sent_write = false;
         self.release_buffered();
+        if self.script.end_part() {
+            return;
+        }
         let status = match self.transaction.status {
             Status::Idle => b"I",
             Status::Open => b"T",

@@ -6,7 +6,7 @@ use super::{Rest, Session, Status, Transaction, begin::Begin, commit::Trigger};
 use crate::{
     Doubt, ErrorResponse, Event, Rules, Statement, codes,
     error::field,
-    limits,
+    guard, limits,
     message::{self, HEADER_BYTES, Header, backend::*, frontend},
     queue::{Effect, Owner, Sent, completes, ends_with_ready},
 };
@@ -134,6 +134,12 @@ impl<R: Rules> Session<R> {
         if tag == NOTICE_RESPONSE && (self.note_change(body) || self.note_unreplicated(body)) {
             return Ok(());
         }
+        let error = (tag == ERROR_RESPONSE).then(|| ErrorResponse::read(body));
+        let refusal = error.as_ref().and_then(guard::explain);
+        if let Some(refusal) = &refusal {
+            self.rules.note_refused_write(refusal);
+        }
+        let body = refusal.as_ref().map_or(body, ErrorResponse::body);
         let sent = self.unanswered.front();
         let is_join = sent.is_some_and(|sent| matches!(sent.effect, Effect::Joined(_)));
         match (sent.map_or(&Owner::Client, |sent| &sent.owner), tag) {
@@ -166,6 +172,9 @@ impl<R: Rules> Session<R> {
             }
             (Owner::Refusal(error), ERROR_RESPONSE) => {
                 let error = error.clone();
+                if guard::is_unmarked_write(&error) {
+                    self.rules.note_refused_write(&error);
+                }
                 self.note_error(&error);
                 self.release_buffered();
                 error.write(&mut self.io.to_client);
@@ -273,7 +282,7 @@ impl<R: Rules> Session<R> {
     /// transaction that the proxy opened for autocommit statements has ended.
     pub(super) fn ready_for_client(&mut self) {
         let (is_wrapped, has_failed) = (
-            self.transaction.is_wrapped,
+            self.transaction.is_wrapped && !self.script.goes_on(),
             self.transaction.status == Status::Failed,
         );
         let has_doubts = self

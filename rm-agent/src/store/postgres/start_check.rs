@@ -54,12 +54,7 @@ const PRIVILEGES: &[(&str, &str)] = &[
 /// that the statement analysis relies on.
 pub(crate) async fn check(pool: &PgPool) -> Result<(), Error> {
     in_time(async {
-        let (version, has_tables) = read_server(pool).await?;
-        match server_version::check_postgres(&version) {
-            // Upgrading Accede must not stop a service, or keep its branches from finishing.
-            Err(old) if has_tables => old.warn(),
-            checked => checked.map_err(|old| Error::Configuration(old.to_string()))?,
-        }
+        require_supported_server(pool).await?;
         check_columns(pool, COLUMNS).await?;
         check_key(pool, "undo_log").await?;
         check_privileges(pool, PRIVILEGES).await?;
@@ -70,16 +65,10 @@ pub(crate) async fn check(pool: &PgPool) -> Result<(), Error> {
 
 /// Refuses a server on which the migrations and the catalog queries would fail with an SQL error.
 pub(super) async fn require_supported_server(pool: &PgPool) -> Result<(), Error> {
-    let (version, _) = read_server(pool).await?;
+    let query = sqlx::raw_sql("SELECT current_setting('server_version')");
+    let version = query.fetch_one(pool).await.and_then(|row| row.try_get(0));
+    let version: String = version.map_err(failed())?;
     server_version::check_postgres(&version).map_err(|old| Error::Configuration(old.to_string()))
-}
-
-/// Returns the server's version, and whether the database has this library's tables.
-async fn read_server(pool: &PgPool) -> Result<(String, bool), Error> {
-    let query = "SELECT current_setting('server_version'), to_regclass('accede_meta') IS NOT NULL";
-    let row = sqlx::raw_sql(query).fetch_one(pool).await;
-    row.and_then(|row| Ok((row.try_get(0)?, row.try_get(1)?)))
-        .map_err(failed())
 }
 
 /// Checks the table of fences, which databases created by older versions do not have.

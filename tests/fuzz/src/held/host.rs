@@ -239,9 +239,7 @@ impl<'a> Host for ModelHost<'a> {
     }
 
     fn report_loss(&mut self, loss: Loss) {
-        if loss.is_certain {
-            lock(self.world).global(loss.xid.as_u64()).roll_back();
-        }
+        lock(self.world).global(loss.xid.as_u64()).roll_back();
     }
 }
 

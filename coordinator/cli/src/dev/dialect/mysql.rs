@@ -16,6 +16,7 @@ pub(super) const DIALECT: Dialect = Dialect {
     quote: '`',
     now: "UTC_TIMESTAMP(6)",
     take_over: "SELECT GET_LOCK(CONCAT('accede dev ', LEFT(SHA2(DATABASE(), 256), 32)), 2)",
+    is_wanted_alone: None,
     metas: "SELECT table_name FROM information_schema.tables
             WHERE table_schema = DATABASE() AND table_name = 'accede_meta'",
     contents: CONTENTS,

@@ -15,6 +15,7 @@ pub(super) const DIALECT: Dialect = Dialect {
     quote: '"',
     now: "clock_timestamp()",
     take_over: "SET LOCAL lock_timeout = '2s'; SELECT pg_advisory_lock(11325, 11325)",
+    is_wanted_alone: Some(IS_WANTED_ALONE),
     metas: METAS,
     contents: CONTENTS,
     fingerprints: FINGERPRINTS,
@@ -26,6 +27,12 @@ pub(super) const DIALECT: Dialect = Dialect {
     forget_branches: "DELETE FROM undo_log, and COMMIT PREPARED or ROLLBACK PREPARED for the \
                       database's rows in pg_prepared_xacts",
 };
+
+/// A copy takes the weaker lock on the database, and DROP and RENAME take the stronger one.
+const IS_WANTED_ALONE: &str = "
+SELECT 1 FROM pg_catalog.pg_locks l JOIN pg_catalog.pg_database d ON d.oid = l.objid
+WHERE l.classid = 'pg_catalog.pg_database'::regclass AND d.datname = current_database()
+  AND l.mode IN ('ShareLock', 'AccessExclusiveLock')";
 
 /// Selects Accede's `accede_meta` in every schema, because other roles have other search paths.
 const METAS: &str = "

@@ -209,7 +209,7 @@ impl Peer {
                 branch = branch.0,
                 client = self.name(),
                 "an XA branch was rolled back locally or could not be prepared, and its transaction \
-                 can commit without it; set seata_xa_strict to roll back instead"
+                 can commit without it; remove seata_xa_strict = false to roll back instead"
             );
         }
         may

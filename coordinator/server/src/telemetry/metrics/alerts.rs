@@ -133,6 +133,17 @@ pub const ALERTS: &[Alert] = &[
         value: Value::Over(10, |a, b| (b.lost_branches - a.lost_branches) as f64),
     },
     Alert {
+        name: "AccedeWritesRefused",
+        query: "increase(accede_refused_writes_total[10m])",
+        above: 0.0,
+        minutes: 0,
+        critical: false,
+        summary: "Writes are refused because they have neither an XID nor a mark, so some work is not being done.",
+        action: "accede status names the process, and its log names the table",
+        page: "/console/participants",
+        value: Value::Over(10, |a, b| (b.refused_writes - a.refused_writes) as f64),
+    },
+    Alert {
         name: "AccedeOrphans",
         query: "accede_orphans",
         above: 0.0,

@@ -103,6 +103,12 @@ pub(super) const UNDO_MISSING: Metric = counter(
     "AT branches whose first commit order found no undo record. Their database has probably \
      lost them.",
 );
+pub(super) const REFUSED_WRITES: Metric = counter(
+    "accede_refused_writes_total",
+    "",
+    "writes",
+    "Writes that proxies and agents have refused, because they had neither an XID nor a mark.",
+);
 pub(super) const SERVER_CHANGES: Metric = counter(
     "accede_database_server_changes_total",
     "",
@@ -457,6 +463,7 @@ pub const TABLE: &[Metric] = &[
     LATE_RETRIES,
     REGISTRATION_FAILURES,
     UNDO_MISSING,
+    REFUSED_WRITES,
     SERVER_CHANGES,
     ORPHANS,
     REFUSED_COPIES,

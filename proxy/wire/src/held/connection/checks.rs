@@ -5,11 +5,12 @@ use std::sync::Arc;
 use super::{Connection, Place, Step, local::Status};
 use crate::{
     ErrorResponse, codes,
-    guard::REFUSE_WRITES,
+    guard::{REFUSE_DESTRUCTION, REFUSE_WRITES},
     held::{
         Access, Advisory, Branch, Cursor, Host, Isolation, Kind, Options, Server, Sql,
         locks::SessionLocks, sql::mentions,
     },
+    target,
 };
 
 /// Fails if a temporary table hides a permanent one.
@@ -61,15 +62,26 @@ impl<H: Host> Connection<'_, H> {
         Ok(())
     }
 
-    /// A statement that must follow the client's, and the error that replaces its own.
-    pub(super) fn check_afterwards(&self, sql: &Sql) -> Option<(&'static str, ErrorResponse)> {
+    /// Whether a statement may change rows although the client must not write. Only the server
+    /// can tell, as it alone knows temporary tables and what functions do.
+    pub(super) fn must_not_change_rows(&self, sql: &Sql) -> bool {
+        let may_change = matches!(sql.access, Access::Call | Access::Write) || sql.may_drop_rows;
+        // A check would take the transaction's snapshot ahead of its lock.
+        may_change && sql.kind != Kind::Lock && !self.scope.may_write(self.local.is_ordinary)
+    }
+
+    /// The statements that must follow the client's, and the error that replaces theirs.
+    pub(super) fn checks_afterwards(
+        &self,
+        sql: &Sql,
+    ) -> Option<(&'static [&'static str], ErrorResponse)> {
         match (self.servers.current, sql.effects.kept_tables.first()) {
-            (Place::Own, _) if matches!(sql.access, Access::Call | Access::Write) => Some((
-                REFUSE_WRITES,
-                self.scope.write_refusal(self.local.is_ordinary)?,
+            (Place::Own, _) if self.must_not_change_rows(sql) => Some((
+                &[REFUSE_WRITES, REFUSE_DESTRUCTION],
+                self.scope.write_refusal(self.local.is_ordinary, None)?,
             )),
             (Place::Held(_), Some(name)) => Some((
-                REFUSE_HIDING,
+                &[REFUSE_HIDING],
                 unsupported(&format!(
                     "the temporary table {name:?} would hide a permanent one, which its name would \
                      mean again after the global transaction; use ON COMMIT DROP, or another name"
@@ -122,9 +134,11 @@ impl<H: Host> Connection<'_, H> {
                 self.scope.is_guarded() && sql.unpreparable.is_some()
             }
         };
-        let refusal = writes
-            .then(|| self.scope.write_refusal(self.local.is_ordinary))
-            .flatten();
+        if !writes || self.scope.may_write(self.local.is_ordinary) {
+            return Ok(());
+        }
+        let table = target::name(&sql.text);
+        let refusal = (self.scope).write_refusal(self.local.is_ordinary, table.as_deref());
         refusal.map_or(Ok(()), |error| Err(error.into()))
     }
 }

@@ -50,13 +50,10 @@ impl<H: Host> Connection<'_, H> {
 
     /// Updates the local transaction's writes, and reports the loss that this shows.
     pub(super) fn judge(&mut self, update: impl FnOnce(&mut Writes) -> Option<Loss>) {
-        let loss = update(&mut self.local.writes);
-        let Some(loss) = loss.filter(|loss| !loss.is_deliberate || self.options.has_level) else {
+        let Some(loss) = update(&mut self.local.writes) else {
             return;
         };
-        let repeatable = loss.repeatable.as_ref();
-        let repeatable = repeatable.filter(|_| loss.is_deliberate || !self.options.has_all_checks);
-        match repeatable.zip(self.servers.branch()) {
+        match loss.repeatable.as_ref().zip(self.servers.branch()) {
             Some((tables, branch)) => {
                 let lost = tables.iter().map(|table| (*table, loss.why.clone()));
                 branch.lost_writes.extend(lost);

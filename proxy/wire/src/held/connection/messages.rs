@@ -225,9 +225,7 @@ impl<H: Host> Connection<'_, H> {
 
     /// Whether a statement of plain traffic needs nothing from the proxy.
     fn is_only_relayed(&self, sql: &Sql) -> bool {
-        let is_guarded = self.scope.write_refusal(self.local.is_ordinary).is_some()
-            && matches!(sql.access, Access::Call | Access::Write);
-        !is_guarded
+        !self.must_not_change_rows(sql)
             && self.waiting_query(sql).is_none()
             && !sql.kind.names_statement()
             && !matches!(

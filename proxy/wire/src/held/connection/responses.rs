@@ -11,7 +11,7 @@ use super::{
     pipeline::{Effect, Owner, Sent},
 };
 use crate::{
-    ErrorResponse, codes,
+    ErrorResponse, codes, guard,
     held::{
         Access, Host, Kind, Sql,
         locks::SessionLocks,
@@ -264,7 +264,10 @@ impl<H: Host> Connection<'_, H> {
                                --lock-wait, which lock_timeout can only shorten; see `accede tx why`";
                 self.report(&ErrorResponse::new(codes::LOCK_NOT_AVAILABLE, message));
             }
-            Some(Owner::Refusal(own)) if error.code() == codes::SYNTAX_ERROR => self.report(&own),
+            Some(Owner::Refusal(own)) if error.code() == codes::SYNTAX_ERROR => {
+                let with_table = guard::explain(&error).filter(|_| guard::is_unmarked_write(&own));
+                self.report(&with_table.unwrap_or(own));
+            }
             // A lock timeout points at a table in FROM, which follows the added column.
             Some(Owner::Evidence) => {
                 let added = match &self.batch.check {
@@ -273,7 +276,7 @@ impl<H: Host> Connection<'_, H> {
                 };
                 self.report(&error.clone().moved_back(added));
             }
-            _ => self.report(&error),
+            _ => self.report(guard::explain(&error).as_ref().unwrap_or(&error)),
         }
         if !self.doom_after(&error) && !is_query {
             self.skip(self.servers.pipeline.count_before_sync());
@@ -315,6 +318,9 @@ impl<H: Host> Connection<'_, H> {
             return;
         }
         self.batch.error = Some(error.clone());
+        if guard::is_unmarked_write(error) {
+            self.host.note_refused_write(error);
+        }
         if self.batch.phase.is_in_batch() {
             self.client.discard_withheld();
             error.write(&mut self.client.pipe.output);

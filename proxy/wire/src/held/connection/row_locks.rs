@@ -36,18 +36,7 @@ impl<H: Host> Connection<'_, H> {
                 self.settle().await
             }
             Some(false) => Ok(()),
-            None if self.options.has_all_checks => {
-                let message = if self.options.has_level {
-                    UNCHECKED.to_owned()
-                } else {
-                    format!("{UNCHECKED} (ACCEDE_CHECKS=warn allows this)")
-                };
-                Err(unsupported(&message).into())
-            }
-            None => {
-                self.host.warn_once(UNCHECKED);
-                Ok(())
-            }
+            None => Err(unsupported(UNCHECKED).into()),
         }
     }
 

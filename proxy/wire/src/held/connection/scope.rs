@@ -2,7 +2,7 @@
 
 use accede_proto::Xid;
 
-use crate::{ErrorResponse, Scope, codes, guard::lost_xid};
+use crate::{ErrorResponse, Scope, codes, guard};
 
 #[derive(Debug)]
 pub(super) struct ClientScope {
@@ -55,12 +55,25 @@ impl ClientScope {
         }
     }
 
-    /// The error for a write on the client's own session, if it must not write there.
-    /// A local transaction `is_ordinary` if the client has cleared `accede.xid` for it.
-    pub(super) fn write_refusal(&self, is_ordinary: bool) -> Option<ErrorResponse> {
+    /// Whether the client may write on its own session.
+    pub(super) fn may_write(&self, is_ordinary: bool) -> bool {
         match self.current {
-            Scope::Plain if self.requires_xid && !is_ordinary => Some(lost_xid()),
-            Scope::Plain | Scope::Local => None,
+            Scope::Plain => !self.requires_xid || is_ordinary,
+            Scope::Local => true,
+            Scope::Closed | Scope::Global(_) => false,
+        }
+    }
+
+    /// The error for a write to `table` on the client's own session, if it must not write there.
+    /// A local transaction `is_ordinary` if the client has cleared `accede.xid` for it.
+    pub(super) fn write_refusal(
+        &self,
+        is_ordinary: bool,
+        table: Option<&str>,
+    ) -> Option<ErrorResponse> {
+        match self.current {
+            _ if self.may_write(is_ordinary) => None,
+            Scope::Plain | Scope::Local => Some(guard::unmarked_write(table)),
             Scope::Closed => Some(ErrorResponse::new(
                 codes::READ_ONLY_TRANSACTION,
                 "the request has responded, and its global transaction has rolled back or is still \

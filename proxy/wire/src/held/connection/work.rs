@@ -11,6 +11,7 @@ use super::{
 };
 use crate::{
     Scope,
+    guard::WATCH_TABLES,
     held::{
         Access, Argument, Host, Kind, Sql, locks,
         settings::{self, Change, Values},
@@ -95,7 +96,7 @@ impl<H: Host> Connection<'_, H> {
         let may_commit = inner.kind == Kind::Procedure && self.local.status == Status::Idle;
         if may_commit
             && self.servers.current == Place::Own
-            && self.scope.write_refusal(self.local.is_ordinary).is_some()
+            && !self.scope.may_write(self.local.is_ordinary)
             && !self.local.is_wrapped
         {
             self.wrap();
@@ -202,12 +203,15 @@ impl<H: Host> Connection<'_, H> {
     pub(super) async fn run_portal(&mut self, run: &Run, body: &[u8], withholds: bool) -> Step {
         let sql = &run.sql;
         let is_held = self.servers.is_held();
-        let check = self.check_afterwards(sql);
+        let checks = self.checks_afterwards(sql);
+        if self.servers.current == Place::Own && checks.is_some() {
+            self.servers.send_command(WATCH_TABLES, Effect::None);
+        }
         if is_held && run.unlocks {
             self.servers
                 .send_command(&locks::take_again(self.options, "xact_lock"), Effect::None);
         }
-        let owner = if withholds || check.is_some() {
+        let owner = if withholds || checks.is_some() {
             Owner::ClientLater
         } else {
             Owner::Client
@@ -222,13 +226,12 @@ impl<H: Host> Connection<'_, H> {
         if sql.kind == Kind::Copy || sql.kind.names_statement() {
             self.settle().await?;
         }
-        if let Some((check, error)) = check {
-            self.servers.send_statement(
-                check.as_bytes(),
-                false,
-                Owner::Refusal(error),
-                Effect::None,
-            );
+        if let Some((checks, error)) = checks {
+            for check in checks {
+                let owner = Owner::Refusal(error.clone());
+                self.servers
+                    .send_statement(check.as_bytes(), false, owner, Effect::None);
+            }
         }
         if is_held && run.unlocks {
             // A rollback of this local transaction would release the transaction-level locks.

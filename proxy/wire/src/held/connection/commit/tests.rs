@@ -31,8 +31,6 @@ fn plan(change: fn(&mut State)) -> Plan {
             isolation: Isolation::ReadCommitted,
             reads_wait: true,
             lock_wait: Duration::ZERO,
-            has_all_checks: true,
-            has_level: true,
             copied_settings: Vec::new(),
             has_written: "",
             mark: "",
