@@ -152,7 +152,6 @@ need_downloads() {
             nginx) from_conda_forge "$target/nginx" nginx=1.31.1 ;;
             rnacos) from_crates_io rnacos 0.8.8 ;;
             cargo-deb) from_crates_io cargo-deb 3.8.0 ;;
-            cargo-semver-checks) from_crates_io cargo-semver-checks 0.51.0 ;;
             zig) install_zig ;;
             api-server) from_conda_forge "$target/kubernetes" kubernetes-{server,client}=1.34.3 etcd=3.4.16 ;;
         esac || return
