@@ -150,7 +150,7 @@ const PROGRAMS = {
     const port = await bind("127.0.0.1:0", grpc.ServerCredentials.createInsecure());
     const options = { "grpc.enable_http_proxy": 0 };
     const client = new grpc.Client(`127.0.0.1:${port}`, grpc.credentials.createInsecure(), options);
-    const send = promisify(client.makeUnaryRequest.bind(client, "/Shop/Write", Buffer.from, String, ""));
+    const send = promisify(client.makeUnaryRequest.bind(client, "/Shop/Write", Buffer.from, String, "tea"));
     const call = (headers) => send(grpc.Metadata.fromHttp2Headers(headers));
     assert.deepEqual([await call(LOST), await call({})], ["refused", "written"]);
   },
