@@ -116,7 +116,8 @@ def test_isolation_levels(engine, prefix):
             add(connection, prefix + level)
             shown = connection.scalar(text("SHOW transaction_isolation"))
             assert shown == ("serializable" if level == "SERIALIZABLE" else "read committed")
-    with accede.transaction("test"), engine.connect() as connection:
+    lost = pytest.raises(accede.RolledBackError, match="writes were lost")
+    with lost, accede.transaction("test"), engine.connect() as connection:
         add(connection, f"{prefix}never committed")
     assert emails(prefix) == set()
 
@@ -332,8 +333,10 @@ def test_a_psycopg2_cursor_of_another_class_follows_its_context():
 @partial(on_every_driver, drivers=SYNC + ASYNC + MYSQL_SYNC + MYSQL_ASYNC)
 def test_a_scope_has_written_only_once_it_has_committed_rows(engine, prefix):
     with accede.transaction("test"), engine.connect() as connection:
-        add(connection, prefix)
-        connection.rollback()
+        with connection.begin_nested() as savepoint:
+            add(connection, prefix)
+            savepoint.rollback()
+        connection.commit()
         connection.execute(text("DELETE FROM customer WHERE id = 0"))
         connection.commit()
         with accede.local(), connection.begin():
@@ -365,4 +368,5 @@ def test_a_block_cannot_lose_a_flush_to_an_error_that_is_caught_inside(engine, p
     with pytest.raises(accede.RolledBackError, match="caught inside session"):
         run(prefix, "c20")
     run("c20")
-    run(prefix, "c20", rolls_back=True)
+    with pytest.raises(accede.RolledBackError, match="writes were lost"):
+        run(prefix, "c20", rolls_back=True)
