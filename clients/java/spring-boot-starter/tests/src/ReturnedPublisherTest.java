@@ -1,5 +1,3 @@
-import static org.junit.jupiter.api.Assertions.assertEquals;
-
 import java.util.List;
 import org.junit.jupiter.api.Test;
 import reactor.core.publisher.Flux;
@@ -15,7 +13,7 @@ class ReturnedPublisherTest {
     }
 
     @Test
-    void publisherOfAValueCommits() throws Exception {
-        assertEquals("tea", Support.ACCEDE.transaction("holds", () -> Mono.just("tea")).block());
+    void publisherOfAValueRollsBackAsAnyCallableDoes() {
+        Support.assertRolledBack("would run after", () -> Support.ACCEDE.transaction("holds", () -> Mono.just("tea")));
     }
 }
