@@ -150,6 +150,9 @@ class Servers:
                 "ACCEDE_SEGMENT_BYTES": "8MiB",
                 "ACCEDE_SAGA_CALLBACKS": ",".join(f"{url}/" for url in callbacks),
                 "ACCEDE_CALLBACK_CREDENTIALS": str(credentials),
+                # The scenarios await a writer in `lock list`, which leaves out the queues for
+                # turns, and then need its conflict. Only a large rush has the default.
+                "ACCEDE_WAIT_FIRST": "true" if len(self.replicas) > 1 else "false",
             }
             self._start(name, [self._daemon, "serve"], settings)
 
