@@ -21,6 +21,9 @@ impl<DB: OwnTables> AtConnection<DB> {
     /// only roll back.
     pub async fn fence(&mut self, name: &str, token: u64) -> Result<(), sqlx::Error> {
         self.roll_back_dropped().await?;
+        if self.only_reads() {
+            return Err(self.pool.refuse_write(Some("accede_lease".to_owned())));
+        }
         if self.branch.is_none() {
             self.write_deferred().await?;
             self.begin_non_branch().await?;

@@ -105,7 +105,7 @@ impl Fixture {
 
     /// Runs a local transaction that updates a row and, if there is a `body`, publishes a message.
     pub(super) async fn change(&self, body: Option<Vec<u8>>) -> sqlx::Result<()> {
-        let mut tx = self.pool.begin().await?;
+        let mut tx = self.pool.begin_plain().await?;
         let change = "UPDATE stock SET count = count - 1 WHERE product = $1";
         let product = rand::random_range(1..=ROWS);
         let change = sqlx::query(change).bind(product);

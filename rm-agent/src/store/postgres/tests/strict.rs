@@ -145,6 +145,7 @@ async fn refusal_names_the_table_and_the_remedy() {
         ("stock", run(&f.pool, "TRUNCATE stock").await.err()),
         ("accede_outbox", tx.publish(message()).await.err()),
         ("accede_outbox", xa.publish(message()).await.err()),
+        ("accede_lease", tx.fence("job", 1).await.err()),
         ("heap", tx.copy_in_raw("COPY heap FROM STDIN").await.err()),
     ];
     for (table, error) in refused {
@@ -169,6 +170,9 @@ async fn pool_requiring_global_transaction_lets_branches_and_explicit_local_tran
         .expect("a branch");
     f.branch(xid(1), &[TAKE]).await.expect("a branch");
     f.registrar.release();
+    let mut tx = crate::job(f.pool.begin()).await.expect("begins");
+    tx.fence("job", 1).await.expect("ordinary work may fence");
+    tx.commit().await.expect("commits");
     global_lock(take().execute(&f.pool))
         .await
         .expect("a checked write is allowed");
