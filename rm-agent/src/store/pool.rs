@@ -295,7 +295,7 @@ impl<DB: Dialect> AtPool<DB> {
 
     /// Counts a write that has neither an XID nor a mark, and returns its error.
     pub(super) fn refuse_write(&self, table: Option<String>) -> sqlx::Error {
-        process::count_unmarked_write();
+        process::count_refused_write();
         let resource = Arc::clone(&self.inner.resource);
         let refusal = Error::WriteOutsideTransaction { resource, table };
         // Nobody may see the result of a task that has lost its context.
@@ -332,8 +332,8 @@ impl<DB: Dialect> AtPool<DB> {
         Kind::of_task_in(self.inner.pool_settings.requires_transaction)
     }
 
-    /// Begins a transaction: a branch of the current task's global transaction, or a plain local
-    /// transaction if there is none.
+    /// Begins a transaction: a branch of the current task's global transaction, or ordinary work if
+    /// there is none. In a task that may have lost its transaction, it is read-only.
     ///
     /// Inside a [`global_lock`](crate::global_lock) scope, the local transaction checks global row
     /// locks.
