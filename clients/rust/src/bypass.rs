@@ -13,39 +13,19 @@ pub(crate) const CHECK: [&str; 2] = [
      default_transaction_read_only if the connection only reads'; END IF; END $$",
 ];
 
-/// Only the proxy answers this with a value. Elsewhere, `local` must not be implied, because the
-/// capture would refuse the writes of tests and migrations.
-pub(crate) const PROXY_STATE: &str = "SELECT current_setting('accede.state', true)";
-
-/// What is known about a pool's connections. They all have the same address.
+/// Whether one of a pool's connections has passed the check. They all have the same address.
 #[cfg(any(feature = "deadpool-postgres", feature = "diesel"))]
-pub(crate) struct Known {
-    has_passed: std::sync::OnceLock<()>,
-    /// Whether work that needs no mark is sent as `local`.
-    pub(crate) implies_local: std::sync::OnceLock<bool>,
-}
+#[derive(Clone, Default)]
+pub(crate) struct Checked(std::sync::Arc<std::sync::OnceLock<()>>);
 
 #[cfg(any(feature = "deadpool-postgres", feature = "diesel"))]
-impl Known {
-    /// `settings` is any text that has the connections' options.
-    pub(crate) fn of(settings: &str) -> std::sync::Arc<Self> {
-        let settings = settings.to_ascii_lowercase().replace("%3d", "=");
-        let implies_local = match settings.contains("accede.xid=required") {
-            true => false.into(),
-            false => std::sync::OnceLock::new(),
-        };
-        std::sync::Arc::new(Self {
-            has_passed: std::sync::OnceLock::new(),
-            implies_local,
-        })
-    }
-
+impl Checked {
     /// The check waits for the first XID, so that a pool which never has one may go anywhere.
-    pub(crate) fn is_check_due(&self) -> bool {
-        self.has_passed.get().is_none() && accede_link::context::joinable().is_some()
+    pub(crate) fn is_due(&self) -> bool {
+        self.0.get().is_none() && accede_link::context::joinable().is_some()
     }
 
     pub(crate) fn pass(&self) {
-        self.has_passed.get_or_init(|| ());
+        self.0.get_or_init(|| ());
     }
 }

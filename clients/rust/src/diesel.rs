@@ -1,16 +1,13 @@
 //! Support for Diesel's PostgreSQL connections, in an r2d2 pool.
 
-use std::sync::Arc;
-
 use accede_link::context;
 use diesel::{
-    PgConnection, RunQueryDsl as _,
+    PgConnection,
     connection::SimpleConnection as _,
     r2d2::{Builder, ConnectionManager, Pool, PoolError, PooledConnection},
-    sql_types::{Nullable, Text},
 };
 
-use crate::bypass::{CHECK, Known, PROXY_STATE};
+use crate::bypass::{CHECK, Checked};
 
 type Manager = ConnectionManager<PgConnection>;
 
@@ -37,7 +34,7 @@ pub enum Error {
 #[derive(Clone)]
 pub struct XidPool {
     pool: Pool<Manager>,
-    known: Arc<Known>,
+    checked: Checked,
 }
 
 impl XidPool {
@@ -49,7 +46,7 @@ impl XidPool {
     pub fn new(builder: Builder<Manager>, url: &str) -> Result<Self, Error> {
         Ok(Self {
             pool: builder.build(Manager::new(url))?,
-            known: Known::of(url),
+            checked: Checked::default(),
         })
     }
 
@@ -86,20 +83,13 @@ impl XidPool {
     /// If there is no connection.
     pub fn get(&self) -> Result<PooledConnection<Manager>, Error> {
         let mut connection = self.pool.get()?;
-        if self.known.is_check_due() {
+        if self.checked.is_due() {
             for statement in CHECK {
                 connection.batch_execute(statement)?;
             }
-            self.known.pass();
+            self.checked.pass();
         }
-        let implies_local = &self.known.implies_local;
-        if implies_local.get().is_none() && crate::needs_no_mark() {
-            let state = diesel::dsl::sql::<Nullable<Text>>(PROXY_STATE);
-            let state: Option<String> = state.get_result(&mut connection)?;
-            implies_local.get_or_init(|| state.is_some());
-        }
-        let implies_local = implies_local.get() == Some(&true) && crate::needs_no_mark();
-        connection.batch_execute(&crate::statement(implies_local))?;
+        connection.batch_execute(&crate::set_xid_statement())?;
         Ok(connection)
     }
 }

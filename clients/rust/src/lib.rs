@@ -13,23 +13,13 @@ pub mod diesel;
 #[cfg(feature = "tokio-postgres")]
 pub mod tokio_postgres;
 
-use accede_link::context::{self, part::Written, unmarked};
+use accede_link::context::{self, part::Written};
 
 /// Returns the statement that tells the proxy the current task's XID, or that it has none.
 ///
 /// For drivers without a module here: run it on its own each time a task takes a connection.
 #[must_use]
 pub fn set_xid_statement() -> String {
-    statement(needs_no_mark())
-}
-
-/// Whether the current task is ordinary work without `local`: it serves a request that has no XID, or
-/// the process has never had one.
-fn needs_no_mark() -> bool {
-    context::is_local_by_default() || unmarked::is_excused()
-}
-
-fn statement(implies_local: bool) -> String {
     // A saga step knows its XID, but must not join that transaction.
     match context::joinable() {
         // The request may already have been released for a retry.
@@ -40,7 +30,9 @@ fn statement(implies_local: bool) -> String {
             context.note_written(Written::Maybe);
             format!("SET accede.xid = '{}'", context.xid())
         }
-        None if implies_local || context::is_local() => "SET accede.xid = 'local'".to_owned(),
+        // A connection is told only when it is taken, perhaps before a transaction begins. So no mark
+        // is implied, or its writes would survive that transaction's rollback.
+        None if context::is_local() => "SET accede.xid = 'local'".to_owned(),
         None => "SET accede.xid = ''".to_owned(),
     }
 }

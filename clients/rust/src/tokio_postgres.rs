@@ -1,8 +1,6 @@
 //! Support for a single tokio-postgres client, or one from any pool.
 
-use std::sync::OnceLock;
-
-use tokio_postgres::{Client, Error, SimpleQueryMessage};
+use tokio_postgres::{Client, Error};
 
 /// Makes the client's following statements part of the current task's transaction, or of none.
 ///
@@ -13,21 +11,7 @@ use tokio_postgres::{Client, Error, SimpleQueryMessage};
 /// # Errors
 /// If the connection is lost.
 pub async fn join(client: &mut Client) -> Result<(), Error> {
-    join_with(client, &OnceLock::new()).await
-}
-
-/// Like [`join`], but remembers whether the client's pool may imply `local`.
-pub(crate) async fn join_with(
-    client: &Client,
-    implies_local: &OnceLock<bool>,
-) -> Result<(), Error> {
-    if implies_local.get().is_none() && crate::needs_no_mark() {
-        let answer = client.simple_query(crate::bypass::PROXY_STATE).await?;
-        let has_value = |it: &_| matches!(it, SimpleQueryMessage::Row(row) if row.get(0).is_some());
-        implies_local.get_or_init(|| answer.iter().any(has_value));
-    }
-    let implies_local = implies_local.get() == Some(&true) && crate::needs_no_mark();
-    client.batch_execute(&crate::statement(implies_local)).await
+    client.batch_execute(&crate::set_xid_statement()).await
 }
 
 /// Checks that the client is connected to the proxy. Call it once, outside a local transaction, and

@@ -49,9 +49,7 @@ async fn write(driver: &impl Driver, customer: usize, is_plain: bool) -> Result<
 fn refused_without_xid(result: Result<()>) -> Result<()> {
     let error = result.err().context("a write without an XID succeeded")?;
     let text = format!("{error:#}");
-    // The capture's words, and those of a proxy in held mode.
-    let reasons = ["outside a global transaction", "has no XID"];
-    ensure!(reasons.iter().any(|it| text.contains(it)), "{text}");
+    ensure!(text.contains("has no XID"), "{text}");
     Ok(())
 }
 
@@ -176,28 +174,5 @@ async fn blocking_work_that_loses_or_outlives_its_transaction_writes_nothing() -
 
     let panicking = tokio::spawn(async move { pool.run::<(), _>(|_| panic!("a bug")).await });
     assert!(panicking.await.is_err_and(|error| error.is_panic()));
-    Ok(())
-}
-
-async fn request_without_an_xid_is_ordinary_unless_one_is_required<D: Driver>(
-    rig: &Rig,
-) -> Result<()> {
-    let add = async |url| {
-        let driver = D::connect(url).await?;
-        context::scope(Some(context::by_default()), driver.run(vec![insert(1, 30)])).await
-    };
-    add(rig.default_url()).await?;
-    // The capture would refuse this one under `local`.
-    add(rig.direct_url()).await?;
-    refused_without_xid(add(rig.url()).await)
-}
-
-#[tokio::test]
-async fn requests_without_an_xid_write_through_the_proxy_and_directly() -> Result<()> {
-    for rig in [Rig::start().await?, Rig::held().await?] {
-        request_without_an_xid_is_ordinary_unless_one_is_required::<XidPool>(&rig).await?;
-        request_without_an_xid_is_ordinary_unless_one_is_required::<deadpool_postgres::Pool>(&rig)
-            .await?;
-    }
     Ok(())
 }

@@ -79,11 +79,6 @@ impl Rig {
 
     /// Returns the connection string with which a service connects through the proxy.
     pub(crate) fn url(&self) -> String {
-        self.default_url() + "?options=-c%20accede.xid%3Drequired"
-    }
-
-    /// Like [`url`](Self::url), but without `accede.xid=required`.
-    pub(crate) fn default_url(&self) -> String {
         let name = self.database.rsplit('/').next().unwrap_or_default();
         format!("postgres://postgres@{}/{name}", self.listen)
     }
