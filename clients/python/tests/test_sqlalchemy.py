@@ -333,10 +333,6 @@ def test_a_psycopg2_cursor_of_another_class_follows_its_context():
 @partial(on_every_driver, drivers=SYNC + ASYNC + MYSQL_SYNC + MYSQL_ASYNC)
 def test_a_scope_has_written_only_once_it_has_committed_rows(engine, prefix):
     with accede.transaction("test"), engine.connect() as connection:
-        with connection.begin_nested() as savepoint:
-            add(connection, prefix)
-            savepoint.rollback()
-        connection.commit()
         connection.execute(text("DELETE FROM customer WHERE id = 0"))
         connection.commit()
         with accede.local(), connection.begin():

@@ -10,6 +10,7 @@ import pytest
 from sqlalchemy import create_engine, make_url, text
 
 import accede
+import accede.asyncpg
 import accede.sqlalchemy
 
 actions = accede.Actions("https://service.invalid/accede", secret="whsec_" + "A" * 32)
@@ -76,7 +77,7 @@ def test_settle_waits_for_a_message(accede_env, engine):
 
 def test_asynchronous_handlers_run_on_the_tests_loop(accede_env, engine):
     async def main():
-        connection = await asyncpg.connect(accede_env.database_url)
+        connection = accede.asyncpg.install(await asyncpg.connect(accede_env.database_url))
 
         @actions.action("reserve")
         async def reserve(call):
