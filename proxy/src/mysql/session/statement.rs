@@ -100,8 +100,9 @@ impl Session<'_> {
         let is_write = || {
             Kind::of_word(first_word(&request.sql)) == Kind::Write && !self.may_be_several(request)
         };
-        let is_unchecked =
-            self.scope == Scope::Plain || self.remnants.has_locked_tables && !is_write();
+        let is_unchecked = self.scope == Scope::Plain
+            || self.remnants.has_locked_tables && !is_write()
+            || self.lacks_agent().await?;
         if is_unchecked && self.aborted.is_none() {
             self.warnings.clear();
             return self.unchecked(request).await;
@@ -123,6 +124,16 @@ impl Session<'_> {
         let (database, sql) = (self.current_database().await?, String::from_utf8_lossy(sql));
         let prepared = databases.before(database.as_deref(), &sql).await;
         Ok(prepared.map_err(Error::rollback)?)
+    }
+
+    /// Whether ordinary work runs in a database that the proxy's owner has not prepared. Nothing is
+    /// undecided there, and Accede's tables would keep a tool such as Flyway from migrating it.
+    async fn lacks_agent(&mut self) -> Result<bool, Failure> {
+        let (Served::Many(databases), Scope::Local) = (&self.shared.served, self.scope) else {
+            return Ok(false);
+        };
+        let database = self.current_database().await?;
+        Ok(!self.has_branch() && database.is_none_or(|name| databases.attached(&name).is_none()))
     }
 
     /// Sends the answer that a response makes, with the session's present status.
@@ -222,7 +233,7 @@ impl Session<'_> {
                 _ => {}
             }
         }
-        let response = if self.scope == Scope::Local && writes_rows {
+        let response = if self.scope == Scope::Local && writes_rows && !self.lacks_agent().await? {
             let known = Known::of_kinds(&kinds, &request.sql);
             Box::pin(self.ordinary(known, request)).await?
         } else {

@@ -86,12 +86,10 @@ async fn follow(page: &str, package: &str) -> Result<()> {
     let (start, copies) = (tempfile::tempdir()?, tempfile::tempdir()?);
     clone_and_pack(start.path(), package)?;
     // Spell out the proxy's default port, so that the reader replaces it with a free one.
-    let dev = "=1 accede dev --proxy-listen 127.0.0.1:6543 ";
-    let mut page = page.replace("=1 accede dev ", dev);
+    let dev = "$ accede dev --proxy-listen 127.0.0.1:6543 ";
+    let mut page = page.replace("$ accede dev ", dev);
     if let Ok(released) = env::var("ACCEDE_TEST_OLD_DAEMON") {
         page = page.replace("$ accede example ", &format!("$ {released} example "));
-        // A release's projects were written for a proxy without the level.
-        page = page.replace("ACCEDE_SAFETY=1 accede dev", "accede dev");
     }
     let before = format!("\n```console\n$ ! command -v {}\n```\n", ABSENT.join(" "));
     let path = path_without_rust(copies.path())?;

@@ -7,7 +7,7 @@ use anyhow::Result;
 
 use crate::{
     client::Client,
-    fixture::{Fixture, TAKE, port_and_database},
+    fixture::{ALLOW_UNMARKED, Fixture, TAKE, port_and_database},
 };
 
 const UNDONE: &[&[&str]] = &[
@@ -96,15 +96,12 @@ async fn copies_and_pipelines_commit_and_roll_back() -> Result<()> {
     for commits in [false, true] {
         let xid = f.begin().await?;
         let set = format!("SET accede.xid = '{xid}'");
+        // Rolling back a write would roll the global transaction back.
         client.pipeline(&[
-            &set, "BEGIN", TAKE, "COMMIT", "BEGIN", TAKE, "ROLLBACK", TAKE,
+            &set, "BEGIN", TAKE, "COMMIT", "BEGIN", "SELECT", "ROLLBACK", TAKE,
         ]);
-        let expected = "SET, BEGIN, UPDATE 1, COMMIT, BEGIN, UPDATE 1, ROLLBACK, UPDATE 1, idle";
+        let expected = "SET, BEGIN, UPDATE 1, COMMIT, BEGIN, SELECT 1, ROLLBACK, UPDATE 1, idle";
         assert_eq!(client.answer().await?, expected);
-
-        client.pipeline(&[TAKE, "BEGIN"]);
-        assert!(client.answer().await?.ends_with("BEGIN, open"));
-        client.ok(&["ROLLBACK"]).await?;
 
         assert_eq!(client.run("COPY stock FROM STDIN").await?, "copy");
         client.message(COPY_DATA, &rows(100)).message(COPY_DONE, "");
@@ -118,15 +115,18 @@ async fn copies_and_pipelines_commit_and_roll_back() -> Result<()> {
             .message(COPY_DONE, "")
             .message(SYNC, "");
         assert_eq!(client.answer().await?, "COPY 1000, idle");
-        assert_eq!(client.run("COPY stock FROM STDIN").await?, "copy");
-        client
-            .message(COPY_DATA, "9\t1\nno\n")
-            .message(COPY_DONE, "");
-        assert_eq!(client.answer().await?, "error 22P02, idle");
 
         if commits {
             assert_eq!(f.commit(xid).await?, Status::Committed);
         } else {
+            client.pipeline(&[TAKE, "BEGIN"]);
+            assert!(client.answer().await?.ends_with("BEGIN, open"));
+            assert_eq!(client.run("COPY stock FROM STDIN").await?, "copy");
+            client
+                .message(COPY_DATA, "9\t1\nno\n")
+                .message(COPY_DONE, "");
+            assert_eq!(client.answer().await?, "error 22P02, failed");
+            client.ok(&["ROLLBACK"]).await?;
             f.roll_back(xid).await?;
             assert_eq!(f.rows().await?, before);
         }
@@ -364,7 +364,7 @@ async fn a_transaction_that_has_only_read_may_change_its_xid() -> Result<()> {
         .ok(&[
             "BEGIN",
             "SELECT FROM stock",
-            "SET accede.xid = ''",
+            "SET accede.xid = 'local'",
             "DELETE FROM note",
             "COMMIT",
         ])
@@ -389,13 +389,13 @@ async fn database_refuses_writes_that_bypass_the_proxy_or_lack_a_required_xid() 
     let database = port_and_database(&f.url)?.1;
     let require = format!("ALTER DATABASE {database} SET accede.xid = required");
     direct.ok(&[&require]).await?;
-    let (proxy, xid) = (f.proxy(&[]).await?, f.begin().await?);
+    let (proxy, xid) = (f.proxy(&[ALLOW_UNMARKED]).await?, f.begin().await?);
     let mut client = proxy.client_in(xid).await?;
     client
         .ok(&[TAKE, "SET accede.xid = ''", "SELECT FROM stock"])
         .await?;
     assert_eq!(client.run(TAKE).await?, "error 0A000, idle");
-    assert!(client.error.contains("outside a global transaction"));
+    assert!(client.error.contains("\"stock\" has no XID"));
     f.roll_back(xid).await?;
     client
         .ok(&["BEGIN", "SET LOCAL accede.xid = ''", TAKE, "COMMIT"])
@@ -423,6 +423,7 @@ async fn write_that_fires_a_notify_trigger_is_refused_unless_the_trigger_is_allo
         .contains("a job library's worker does not wait");
     assert!(warns_of_workers, "{}", client.error);
     let lenient = f.proxy(&["--allow-trigger", "stock:tell"]).await?;
+    let xid = f.begin().await?;
     lenient.client_in(xid).await?.ok(&[TAKE]).await?;
     f.roll_back(xid).await?;
     assert_eq!(f.count().await?, 100);
@@ -452,7 +453,7 @@ async fn multi_statement_query_may_set_the_isolation_level_before_writing() -> R
 async fn transaction_that_wrote_without_an_xid_cannot_write_under_one() -> Result<()> {
     let f = Fixture::new().await?;
     for mode in ["at", "xa"] {
-        let proxy = f.proxy(&["--mode", mode]).await?;
+        let proxy = f.proxy(&["--mode", mode, ALLOW_UNMARKED]).await?;
         let set = format!("SET accede.xid = '{}'", f.begin().await?);
         let mut client = proxy.client().await?;
         client.ok(&["BEGIN", TAKE, &set]).await?;

@@ -203,7 +203,7 @@ impl Shop {
         let begin = json!({"name": "order", "timeout_ms": 600_000});
         match request {
             Request::DurableBegin => self.ask("Begin", None, &begin).await.map(drop),
-            Request::PlainOrder => self.call_services("", 1).await,
+            Request::PlainOrder => self.call_services("local", 1).await,
             Request::OrdinaryInsert => {
                 self.join(0, "local").await?;
                 self.execute(0, VISIT).await

@@ -27,7 +27,7 @@ use tonic::transport::Channel;
 
 use crate::{
     client::Client,
-    fixture::{SOON, port_and_database},
+    fixture::{MARKED, SOON, port_and_database},
 };
 
 const STOCK: &str = "CREATE TABLE stock (product int PRIMARY KEY, count int); \
@@ -160,8 +160,9 @@ impl Dev {
         Ok(port_and_database(url.context("no URL")?)?.0)
     }
 
+    /// Connects as a tool does whose writes are ordinary.
     async fn client(&self, database: &str) -> Result<Client> {
-        Client::connect(self.port(0)?, database, "").await
+        Client::connect(self.port(0)?, database, MARKED).await
     }
 
     async fn begin(&self) -> Result<Xid> {

@@ -44,14 +44,18 @@ const TABLES: [&str; 8] = [
 /// The statement that most tests run.
 pub(crate) const TAKE: &str = "UPDATE stock SET count = count - 1 WHERE product = 1";
 
+/// The options of a connection whose writes without an XID are ordinary.
+pub(crate) const MARKED: &str = "-c accede.xid=local";
+
+/// The flag for tests of what the proxy does with unmarked writes if it lets them run.
+pub(crate) const ALLOW_UNMARKED: &str = "--require-transaction=false";
+
 /// A coordinator, and the proxies that register with it.
 pub(crate) struct Processes {
     pub(crate) home: TempDir,
     pub(crate) coordinator: Option<Daemon>,
     pub(crate) coordinator_url: String,
-    /// The value of `ACCEDE_CHECKS` for the proxies that are started from now on.
-    pub(crate) checks: &'static str,
-    /// Further environment variables for those proxies.
+    /// Further environment variables for the proxies that are started from now on.
     pub(crate) environment: Vec<(&'static str, PathBuf)>,
     transactions: TransactionsClient<Channel>,
 }
@@ -133,7 +137,6 @@ impl Processes {
         Ok(Self {
             home,
             coordinator_url: coordinator.url(),
-            checks: "",
             environment: Vec::new(),
             transactions: TransactionsClient::connect(coordinator.url()).await?,
             coordinator: Some(coordinator),
@@ -152,7 +155,6 @@ impl Processes {
         let mut command = Command::new(binary());
         command
             .args(["proxy", url, "--coordinator", &self.coordinator_url])
-            .env("ACCEDE_CHECKS", self.checks)
             .envs(self.environment.clone())
             .args(flags);
         command.args(["--http-listen", &http.to_string()]);
@@ -376,6 +378,11 @@ impl Fixture {
 impl Proxy {
     pub(crate) async fn client(&self) -> Result<Client> {
         Client::connect(self.port, &self.database, "").await
+    }
+
+    /// Connects as a tool does whose writes are ordinary.
+    pub(crate) async fn marked_client(&self) -> Result<Client> {
+        Client::connect(self.port, &self.database, MARKED).await
     }
 
     pub(crate) async fn client_in(&self, xid: Xid) -> Result<Client> {

@@ -6,14 +6,13 @@ use accede_proto::{
 };
 use anyhow::{Context as _, Result, ensure};
 
-use self::Verdict::{Commits, RollsBack, RollsBackWithChecks};
+use self::Verdict::{Commits, RollsBack};
 use crate::fixture::{Fixture, Processes, Proxy, TAKE};
 
 #[derive(Clone, Copy, PartialEq)]
 pub(crate) enum Verdict {
     Commits,
     RollsBack,
-    RollsBackWithChecks,
 }
 
 impl Verdict {
@@ -21,7 +20,7 @@ impl Verdict {
     pub(crate) async fn check(self, f: &Processes, xid: Xid) -> Result<()> {
         let status = f.commit(xid).await?;
         let reason = f.outcome(xid).await?.reason.unwrap_or_default();
-        if self == Commits || self == RollsBackWithChecks && f.checks.is_empty() {
+        if self == Commits {
             ensure!(status == Status::Committed, "{reason:?}");
         } else {
             ensure!(status == Status::RolledBack, "it is {status:?}");
@@ -42,12 +41,11 @@ type Case = (&'static [&'static str], &'static str, Verdict);
 /// These end alike on every database.
 #[rustfmt::skip]
 pub(crate) const EVERYWHERE: &[Case] = &[
-    (&[BAD_WRITE], "23502", RollsBackWithChecks),
-    (&["UPDATE stock SET missing = 1"], "42703", RollsBackWithChecks),
-    (&["BEGIN", BAD_WRITE, "ROLLBACK"], "ROLLBACK", RollsBackWithChecks),
-    (&["BEGIN", BAD_WRITE, "COMMIT"], "ROLLBACK", RollsBackWithChecks),
-    (&["BEGIN", TAKE, DUPLICATE, "ROLLBACK"], "ROLLBACK", RollsBackWithChecks),
-    (&["BEGIN", TAKE, "ROLLBACK"], "ROLLBACK", Commits),
+    (&[BAD_WRITE], "23502", RollsBack),
+    (&["UPDATE stock SET missing = 1"], "42703", RollsBack),
+    (&["BEGIN", BAD_WRITE, "ROLLBACK"], "ROLLBACK", RollsBack),
+    (&["BEGIN", BAD_WRITE, "COMMIT"], "ROLLBACK", RollsBack),
+    (&["BEGIN", TAKE, DUPLICATE, "ROLLBACK"], "ROLLBACK", RollsBack),
     (&["SELECT missing FROM stock"], "42703", Commits),
     (&[DUPLICATE, TAKE], "UPDATE 1", Commits),
     (&["BEGIN", DUPLICATE, "ROLLBACK"], "ROLLBACK", Commits),
@@ -58,7 +56,6 @@ const CONFLICT: &str = "DO $$ BEGIN RAISE serialization_failure; END $$";
 const LONG_ERROR: &str = "SELECT repeat('x', 100000)::int";
 const TAKE_IN_QUERY: &str = "WITH taken AS (UPDATE stock SET count = 7 WHERE product = 3) SELECT 1";
 const FAILS_AT_COMMIT: &str = "INSERT INTO stock VALUES (21, 0)";
-const OTHER_TABLE: &str = "INSERT INTO event VALUES (nextval('ids'), 1)";
 const DISCONNECT: &str = "SELECT pg_terminate_backend(pg_backend_pid())";
 
 const DEFERRED: &str = "
@@ -75,21 +72,16 @@ const ON_POSTGRES: &[Case] = &[
     (&["BEGIN", TAKE, "SAVEPOINT a", BAD_WRITE, "COMMIT"], "40000", RollsBack),
     (&["BEGIN", TAKE, "PREPARE TRANSACTION 'a'", "COMMIT"], "40000", RollsBack),
     (&["BEGIN", TAKE_IN_QUERY, DUPLICATE, "COMMIT"], "40000", RollsBack),
-    (&["BEGIN", TAKE_IN_QUERY, DUPLICATE, "ROLLBACK"], "ROLLBACK", RollsBackWithChecks),
+    (&["BEGIN", TAKE_IN_QUERY, DUPLICATE, "ROLLBACK"], "ROLLBACK", RollsBack),
     (&["BEGIN", "SELECT FROM stock FOR UPDATE", DUPLICATE, "COMMIT"], "ROLLBACK", Commits),
-    (&["DELETE FROM stock WHERE product = 4; INSERT INTO stock VALUES (2, 0)"], "", RollsBackWithChecks),
+    (&["DELETE FROM stock WHERE product = 4; INSERT INTO stock VALUES (2, 0)"], "", RollsBack),
     (&["BEGIN", TAKE, DISCONNECT], "", RollsBack),
     (&["BEGIN", TAKE, CONFLICT, "COMMIT"], "40001", Commits),
     (&["BEGIN", TAKE, CONFLICT, "ROLLBACK", TAKE], "UPDATE 1", Commits),
     (&["BEGIN", BAD_READ, "COMMIT"], "ROLLBACK", Commits),
     (&["BEGIN", FAILS_AT_COMMIT, "COMMIT"], "23514", RollsBack),
-    (&["BEGIN", FAILS_AT_COMMIT, "COMMIT", "INSERT INTO stock VALUES (nextval('ids'), 0)"], "", RollsBackWithChecks),
-    (&["BEGIN", FAILS_AT_COMMIT, "COMMIT", "BEGIN", TAKE, "ROLLBACK", OTHER_TABLE], "", RollsBack),
-    (&["BEGIN", OTHER_TABLE, FAILS_AT_COMMIT, "COMMIT", "BEGIN", TAKE, OTHER_TABLE, "COMMIT"], "", RollsBackWithChecks),
-    (&["BEGIN", FAILS_AT_COMMIT, "COMMIT", "UPDATE stock SET count = 1 WHERE false"], "", RollsBack),
-    (&["BEGIN", FAILS_AT_COMMIT, "COMMIT", "BEGIN", "SAVEPOINT a", TAKE, "ROLLBACK TO a", "COMMIT"], "", RollsBack),
-    (&["BEGIN", "INSERT INTO event VALUES (99, 1); INSERT INTO stock VALUES (21, 0)", "COMMIT", OTHER_TABLE], "", RollsBack),
-    (&[FAILS_AT_COMMIT], "23514", RollsBackWithChecks),
+    (&["BEGIN", FAILS_AT_COMMIT, "COMMIT", "INSERT INTO stock VALUES (nextval('ids'), 0)"], "", RollsBack),
+    (&[FAILS_AT_COMMIT], "23514", RollsBack),
 ];
 
 async fn play(f: &Fixture, proxy: &Proxy, case: &Case, is_extended: bool) -> Result<()> {
@@ -113,39 +105,27 @@ async fn repeat_after_disconnect(f: &Fixture, proxy: &Proxy, is_held: bool) -> R
     client.ok(&["BEGIN", TAKE]).await?;
     client.run(DISCONNECT).await?;
     let mut client = proxy.client_in(xid).await?;
-    let answer = client.run(TAKE).await?;
-    if is_held {
-        return RollsBack.check(f, xid).await;
+    client.run(TAKE).await?;
+    for advice in ["savepoint", "timed out", "accede tx why"] {
+        ensure!(is_held || client.error.contains(advice), "{}", client.error);
     }
-    match f.checks {
-        "" => ensure!(answer.contains("UPDATE 1"), "{answer}"),
-        _ => {
-            for advice in ["ACCEDE_CHECKS=warn", "timed out", "accede tx why"] {
-                ensure!(client.error.contains(advice), "{}", client.error);
-            }
-        }
-    }
-    RollsBackWithChecks.check(f, xid).await
+    RollsBack.check(f, xid).await
 }
 
 #[tokio::test]
 async fn lost_writes_prevent_the_global_commit_in_every_mode() -> Result<()> {
     for mode in ["at", "held", "xa"] {
-        let mut f = Fixture::new().await?;
+        let f = Fixture::new().await?;
         f.client().await?.ok(&[DEFERRED]).await?;
-        for checks in ["", "all"] {
-            f.checks = checks;
-            let proxy = f.proxy(&["--mode", mode]).await?;
+        let proxy = f.proxy(&["--mode", mode]).await?;
+        for is_extended in [false, true] {
             for case in EVERYWHERE.iter().chain(ON_POSTGRES) {
-                // Each protocol gets one of the two rounds.
-                let played = play(&f, &proxy, case, !checks.is_empty()).await;
-                played.with_context(|| format!("{mode}, {checks:?}: {:?}", case.0))?;
+                let played = play(&f, &proxy, case, is_extended).await;
+                played.with_context(|| format!("{mode}, {is_extended}: {:?}", case.0))?;
             }
-            let repeated = repeat_after_disconnect(&f, &proxy, mode == "held");
-            repeated.await.context(mode)?;
-            let warnings = proxy.process.output().matches("catches this error").count();
-            assert_eq!(warnings, usize::from(checks.is_empty()));
         }
+        let repeated = repeat_after_disconnect(&f, &proxy, mode == "held");
+        repeated.await.context(mode)?;
     }
     Ok(())
 }

@@ -42,7 +42,7 @@ async fn a_message_waits_for_the_decision_even_if_its_branch_writes_nothing_else
         proxy.client_in(xid).await?.ok(way).await?;
         // Publish a second message, outside the transaction. Once the relay has deleted it, the
         // relay must have skipped the first message, which waits for the decision.
-        proxy.client().await?.ok(&[PUBLISH]).await?;
+        proxy.marked_client().await?.ok(&[PUBLISH]).await?;
         only_waiting(&f, Some(xid)).await?;
         match commits {
             true => assert_eq!(f.commit(xid).await?, Status::Committed),
@@ -58,7 +58,6 @@ async fn message_that_would_bypass_the_decision_is_refused() -> Result<()> {
     let f = Fixture::new().await?;
     let (proxy, xid) = (f.proxy(&[]).await?, f.begin().await?);
     let mut lost = proxy.client().await?;
-    lost.ok(&["SET accede.xid = required"]).await?;
     assert_eq!(lost.run(PUBLISH).await?, "error 0A000, idle");
     lost.ok(&["SET accede.xid = 'local'", PUBLISH]).await?;
     let mut direct = f.client().await?;
@@ -75,6 +74,7 @@ async fn message_that_would_bypass_the_decision_is_refused() -> Result<()> {
         client.error
     );
     accede_rm_agent::schema::create(&f.url).await?;
-    client.ok(&[PUBLISH]).await?;
+    let xid = f.begin().await?;
+    proxy.client_in(xid).await?.ok(&[PUBLISH]).await?;
     only_waiting(&f, Some(xid)).await
 }

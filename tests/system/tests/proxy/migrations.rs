@@ -131,9 +131,11 @@ async fn write_to_a_row_that_an_undo_could_not_restore_is_refused() -> Result<()
         ),
         ("DELETE FROM search", "column area"),
     ] {
+        client.set(f.begin().await?).await?;
         assert_eq!(client.run(sql).await?, "error 0A000, idle", "{sql}");
         assert!(client.error.contains(words), "{}", client.error);
     }
+    client.set(xid).await?;
     client.ok(&[TAKE]).await?;
     f.roll_back(xid).await?;
     assert_eq!(f.number("SELECT sum(balance) FROM account").await?, 105);

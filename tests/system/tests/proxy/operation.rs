@@ -38,7 +38,7 @@ async fn graceful_stop_lets_open_transactions_finish() -> Result<()> {
 }
 
 #[tokio::test]
-async fn plain_traffic_works_without_a_coordinator() -> Result<()> {
+async fn ordinary_writes_work_without_a_coordinator() -> Result<()> {
     let mut f = Fixture::new().await?;
     let xid = f.begin().await?;
     f.coordinator
@@ -47,7 +47,7 @@ async fn plain_traffic_works_without_a_coordinator() -> Result<()> {
         .kill()?;
     // The commit must read the catalog within this limit before it waits for the coordinator.
     let proxy = f.spawn(&f.url, &["--lock-wait", "6s", "--max-connections", "1"])?;
-    let mut client = until(async || proxy.client().await).await?;
+    let mut client = until(async || proxy.marked_client().await).await?;
     client.ok(&[TAKE]).await?;
     let refused = proxy
         .client()

@@ -1,4 +1,4 @@
-//! Checks that the safety level verifies a server against its own authority, and against no other,
+//! Checks that `verify-ca` verifies a server against its own authority, and against no other,
 //! if its certificate names no host. Cloud SQL issues such certificates.
 
 use std::{fs, net::SocketAddr, os::unix::fs::PermissionsExt as _, path::Path};
@@ -46,10 +46,9 @@ fn issue(folder: &Path, name: &'static str) -> Result<impl Fn(&str) -> String + 
     Ok(path)
 }
 
-/// The command line at the safety level, on a system that trusts this authority.
-fn at_the_level(system_authority: &str) -> Command {
+/// The command line on a system that trusts this authority.
+fn trusting(system_authority: &str) -> Command {
     let mut command = Command::new(binary());
-    command.env("ACCEDE_SAFETY", "1");
     command.env("SSL_CERT_FILE", system_authority);
     command.kill_on_drop(true);
     command
@@ -57,10 +56,7 @@ fn at_the_level(system_authority: &str) -> Command {
 
 /// Returns the error of a command that must fail.
 async fn refusal(system_authority: &str, arguments: &[&str]) -> Result<String> {
-    let output = at_the_level(system_authority)
-        .args(arguments)
-        .output()
-        .await?;
+    let output = trusting(system_authority).args(arguments).output().await?;
     let error = String::from_utf8(output.stderr)?;
     assert!(!output.status.success(), "{arguments:?}: {error}");
     Ok(error)
@@ -104,14 +100,13 @@ async fn other_authorities_are_refused(base: &str, own: &str, other: &str) -> Re
     Ok(())
 }
 
-/// Starts a coordinator at the level, with its log in this database.
+/// Starts a coordinator with its log in this database.
 async fn coordinator_on(url: &str, home: TempDir, system_authority: &str) -> Result<Processes> {
     let listen = SocketAddr::from(([127, 0, 0, 1], free_port()));
-    let mut serve = at_the_level(system_authority);
+    let mut serve = trusting(system_authority);
     serve.args(["serve", "--store", url, "--listen", &listen.to_string()]);
     let coordinator = Daemon::run(serve.into_std(), listen, home.path().join("log"))?;
-    let mut processes = Processes::around(home, coordinator.serving(SOON).await?).await?;
-    processes.set_level("1");
+    let processes = Processes::around(home, coordinator.serving(SOON).await?).await?;
     Ok(processes)
 }
 

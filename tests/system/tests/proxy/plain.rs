@@ -1,9 +1,12 @@
-//! Checks that a client without an XID cannot tell the proxy from the database.
+//! Checks that a client without an XID cannot tell the proxy from the database, if its writes may run.
 
 use accede_proxy_wire::message::frontend::*;
 use anyhow::Result;
 
-use crate::{client::Client, fixture::Fixture};
+use crate::{
+    client::Client,
+    fixture::{ALLOW_UNMARKED, Fixture},
+};
 
 /// Queues messages, and returns the number of responses to expect.
 type Script = fn(&mut Client) -> usize;
@@ -61,7 +64,7 @@ const SCRIPTS: &[Script] = &[
 #[tokio::test]
 async fn plain_traffic_gets_the_same_responses_as_without_a_proxy() -> Result<()> {
     let f = Fixture::new().await?;
-    let proxy = f.proxy(&[]).await?;
+    let proxy = f.proxy(&[ALLOW_UNMARKED]).await?;
     let mut transcripts = Vec::new();
     for mut client in [f.client().await?, proxy.client().await?] {
         let mut transcript = Vec::new();

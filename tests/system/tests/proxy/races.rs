@@ -128,12 +128,8 @@ async fn commit_completes_after_its_client_disconnects() -> Result<()> {
     let race = Race::at(Point::Registered, "at").await?;
     drop(race.client);
     race.tripwire.resume();
-    let mut unfinished = race.proxy.client_in(race.xid).await?;
-    unfinished.ok(&["BEGIN", "DELETE FROM note"]).await?;
-    drop(unfinished);
     assert_eq!(race.f.commit(race.xid).await?, Status::Committed);
     assert_eq!(race.f.count().await?, 99);
-    assert_eq!(race.f.number("SELECT count(*) FROM note").await?, 20);
     Ok(())
 }
 
@@ -163,7 +159,7 @@ async fn a_wait_for_the_coordinator_can_be_canceled() -> Result<()> {
     client.cancel().await?;
     assert_eq!(client.answer().await?, "error 57014, idle");
     assert_eq!(f.commit(first).await?, Status::Committed);
-    assert_eq!(f.commit(second).await?, Status::Committed);
+    assert_eq!(f.commit(second).await?, Status::RolledBack);
     assert_eq!(f.count().await?, 99);
     Ok(())
 }

@@ -1,12 +1,14 @@
-//! Tests `--require-transaction` on PostgreSQL.
+//! Tests that the proxy for PostgreSQL refuses unmarked writes.
 
 use accede_proto::v1::Status;
 use accede_rm_agent::schema;
 use anyhow::Result;
 
-use crate::fixture::{Fixture, Proxy, TAKE};
+use crate::{
+    client::Client,
+    fixture::{Fixture, Proxy, TAKE},
+};
 
-/// Checks a proxy that has the flag.
 pub(crate) async fn refuses_only_lost_writes(f: &Fixture, proxy: &Proxy) -> Result<()> {
     let (before, mut client) = (f.count().await?, proxy.client().await?);
     let function =
@@ -41,7 +43,9 @@ pub(crate) async fn refuses_only_lost_writes(f: &Fixture, proxy: &Proxy) -> Resu
         client.pipeline(&[TAKE]).answer().await?,
         "error 0A000, idle"
     );
-    assert!(client.error.contains("requires"), "{}", client.error);
+    for part in ["a write to \"stock\" has no XID", "`job`", "PGOPTIONS"] {
+        assert!(client.error.contains(part), "{}", client.error);
+    }
     assert_eq!(f.count().await?, before);
 
     let serializable = "SET TRANSACTION ISOLATION LEVEL SERIALIZABLE";
@@ -90,13 +94,173 @@ pub(crate) async fn refuses_only_lost_writes(f: &Fixture, proxy: &Proxy) -> Resu
 }
 
 #[tokio::test]
-async fn flag_refuses_writes_without_an_xid_in_every_mode() -> Result<()> {
+async fn writes_without_an_xid_are_refused_in_every_mode() -> Result<()> {
     let f = Fixture::new().await?;
     for mode in ["at", "xa", "held"] {
-        let proxy = f.proxy(&["--require-transaction", "--mode", mode]).await?;
+        let proxy = f.proxy(&["--mode", mode]).await?;
         refuses_only_lost_writes(&f, &proxy).await?;
         // Only AT needs the capture.
         schema::remove_capture(&f.url).await?;
     }
+    Ok(())
+}
+
+const RELOADS: &str = "
+CREATE SCHEMA old; CREATE TABLE old.price (cents int PRIMARY KEY); INSERT INTO old.price VALUES (150);
+CREATE FUNCTION run(statement text) RETURNS void LANGUAGE plpgsql AS 'BEGIN EXECUTE statement; END'";
+
+#[tokio::test]
+async fn unmarked_job_destroys_no_rows_in_any_mode() -> Result<()> {
+    let f = Fixture::new().await?;
+    f.client().await?.ok(&[RELOADS]).await?;
+    schema::capture(&f.url, &[]).await?;
+    let before = f.rows().await?;
+    for mode in ["at", "xa", "held"] {
+        let proxy = f.proxy(&["--mode", mode]).await?;
+        let mut client = proxy.client().await?;
+        let temporary = "CREATE TEMP TABLE fresh AS SELECT 1 AS id, 150 AS cents";
+        client.ok(&[temporary]).await?;
+        for (statements, table) in [
+            (&["TRUNCATE stock"][..], "stock"),
+            (&["TRUNCATE fresh, event"], "event_"),
+            (&["DROP TABLE stock"], "stock"),
+            (&["SELECT 1; DROP TABLE IF EXISTS fresh, stock"], "stock"),
+            (&["DROP SCHEMA old CASCADE"], "price"),
+            (&["ALTER TABLE keyless DROP what"], "keyless"),
+            (&["DO 'BEGIN TRUNCATE stock; END'"], "stock"),
+            (&["SELECT run('DROP TABLE stock')"], "stock"),
+            (
+                &[
+                    "BEGIN",
+                    "SAVEPOINT a",
+                    "SELECT run('')",
+                    "ROLLBACK TO a",
+                    "TRUNCATE stock",
+                    "COMMIT",
+                ],
+                "stock",
+            ),
+            (
+                &[
+                    "BEGIN",
+                    "DROP TABLE stock",
+                    "CREATE TABLE stock ()",
+                    "COMMIT",
+                ],
+                "stock",
+            ),
+            (&["BEGIN", "TRUNCATE stock", "CLOSE ALL", "COMMIT"], "stock"),
+            (
+                &[
+                    "BEGIN",
+                    "TRUNCATE stock",
+                    "SET accede.xid = 'local'",
+                    "SELECT 1",
+                    "COMMIT",
+                ],
+                "stock",
+            ),
+        ] {
+            assert!(
+                client.ok(statements).await.is_err(),
+                "{mode}: {statements:?}"
+            );
+            let error = &client.error;
+            let is_explained = error.contains(table) && error.contains("has no XID");
+            assert!(is_explained, "{mode}: {statements:?}: {error}");
+            client.ok(&["ROLLBACK", "SET accede.xid = ''"]).await?;
+        }
+        let answer = client.pipeline(&["TRUNCATE stock"]).answer().await?;
+        assert_eq!(answer, "error 0A000, idle", "{mode}");
+
+        let harmless = [
+            "TRUNCATE fresh",
+            "ALTER TABLE fresh DROP cents",
+            "DROP TABLE fresh",
+            "DROP TABLE IF EXISTS absent",
+            "DO 'BEGIN CREATE TABLE new (id int); DROP TABLE new; END'",
+            "ALTER TABLE old.price ALTER cents TYPE int8, ALTER cents DROP DEFAULT",
+            "ALTER TABLE old.price ALTER cents TYPE int",
+            "CREATE INDEX CONCURRENTLY by_cents ON old.price (cents)",
+            "DROP INDEX CONCURRENTLY old.by_cents",
+            "CREATE VIEW all_stock AS TABLE stock",
+            "DROP VIEW all_stock",
+        ];
+        client.ok(&harmless).await?;
+        let marked = [
+            "CREATE TABLE new (id int)",
+            "TRUNCATE new",
+            "DROP TABLE new",
+        ];
+        proxy.marked_client().await?.ok(&marked).await?;
+        assert_eq!(f.rows().await?, before, "{mode}");
+        assert_eq!(f.number("SELECT cents FROM old.price").await?, 150);
+        // Only AT needs the capture.
+        schema::remove_capture(&f.url).await?;
+    }
+    Ok(())
+}
+
+/// Scripts whose answers and rows must be those of a direct connection.
+const SCRIPTS: &[&str] = &[
+    "BEGIN; INSERT INTO stock VALUES (11, 1); SELECT count(*) FROM stock; COMMIT;",
+    "SET statement_timeout = 0; BEGIN; INSERT INTO stock VALUES (12, 1); ROLLBACK; SELECT 1",
+    "INSERT INTO stock VALUES (13, 1); BEGIN; INSERT INTO stock VALUES (14, 1); ROLLBACK",
+    "INSERT INTO stock VALUES (15, 1); ROLLBACK",
+    "INSERT INTO stock VALUES (16, 1); COMMIT; INSERT INTO stock VALUES (17, 1), (1, 1)",
+    "SELECT 1 / 0; BEGIN; INSERT INTO stock VALUES (18, 1); COMMIT",
+    "BEGIN; INSERT INTO stock VALUES (19, 1); INSERT INTO stock VALUES (1, 1); COMMIT; SELECT 1",
+    "BEGIN; DELETE FROM stock WHERE product = 99; SAVEPOINT a; DELETE FROM stock; ROLLBACK TO a; COMMIT",
+    "BEGIN; CREATE TABLE late (id int UNIQUE INITIALLY DEFERRED); INSERT INTO late VALUES (1), (1); COMMIT; DELETE FROM stock",
+    "START TRANSACTION ISOLATION LEVEL SERIALIZABLE; UPDATE stock SET count = 7; COMMIT; BEGIN; DELETE FROM stock",
+];
+
+#[tokio::test]
+async fn marked_script_with_its_own_transactions_runs_as_on_a_direct_connection() -> Result<()> {
+    let f = Fixture::new().await?;
+    let play = async |mut client: Client| {
+        let mut answers = Vec::new();
+        for script in SCRIPTS {
+            // The next message must not overtake the script's parts.
+            client.query(script).query("ROLLBACK");
+            // The warnings about a BEGIN inside a block, or an end outside one, may differ.
+            let answer = client.answer().await?;
+            answers.push(
+                answer
+                    .replace("notice 25001, ", "")
+                    .replace("notice 25P01, ", ""),
+            );
+            client.answer().await?;
+            answers.push(client.run("SELECT sum(product * count) FROM stock").await?);
+        }
+        let restore = "DELETE FROM stock WHERE product > 8; UPDATE stock SET count = 100";
+        client.ok(&[restore]).await?;
+        anyhow::Ok(answers)
+    };
+    let expected = play(f.client().await?).await?;
+    for mode in ["at", "xa", "held"] {
+        let proxy = f.proxy(&["--mode", mode]).await?;
+        assert_eq!(
+            play(proxy.marked_client().await?).await?,
+            expected,
+            "{mode}"
+        );
+        // Only AT needs the capture.
+        schema::remove_capture(&f.url).await?;
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn marked_script_waits_for_an_undecided_row() -> Result<()> {
+    let f = Fixture::new().await?;
+    let (proxy, xid) = (f.proxy(&[]).await?, f.begin().await?);
+    proxy.client_in(xid).await?.ok(&[TAKE]).await?;
+    let mut job = proxy.marked_client().await?;
+    job.query(&format!("BEGIN; {TAKE}; COMMIT")).send().await?;
+    f.until_lock_wait().await?;
+    assert_eq!(f.commit(xid).await?, Status::Committed);
+    assert_eq!(job.answer().await?, "BEGIN, UPDATE 1, COMMIT, idle");
+    assert_eq!(f.count().await?, 98);
     Ok(())
 }

@@ -1,18 +1,17 @@
-//! Tests what `ACCEDE_SAFETY=1` does to a proxy, and what `accede status` says about it.
+//! Tests what a proxy refuses by default, and what `accede status` says about opt-outs.
 
 use accede_test_servers::until;
 use anyhow::{Context as _, Result, ensure};
 
 use crate::{
-    client::Client,
-    fixture::{Fixture, Processes, TAKE, until_page},
+    fixture::{ALLOW_UNMARKED, Fixture, Processes, TAKE, until_page},
     losses::Verdict::{self, Commits, RollsBack},
 };
 
 const MISS: &str = "UPDATE stock SET count = 1 WHERE product = 2 AND count = -1";
 const DUPLICATE: &str = "INSERT INTO stock VALUES (2, 0)";
 
-/// Local transactions, and how the global one ends at the level.
+/// Local transactions, and how the global one ends.
 #[rustfmt::skip]
 pub(crate) const ROLLBACKS: &[(&[&str], Verdict)] = &[
     (&["BEGIN", TAKE, "ROLLBACK"], RollsBack),
@@ -39,11 +38,6 @@ const ON_POSTGRES: &[(&[&str], Verdict)] = &[
 ];
 
 impl Processes {
-    /// Gives the level to the proxies that are started from now on.
-    pub(crate) fn set_level(&mut self, level: &str) {
-        self.environment = vec![("ACCEDE_SAFETY", level.into())];
-    }
-
     /// Waits until `accede status --safety` exits as expected, and has a line with these words.
     pub(crate) async fn until_safety(&self, succeeds: bool, words: &str) -> Result<()> {
         until(async || {
@@ -63,20 +57,22 @@ impl Processes {
 }
 
 #[tokio::test]
-async fn level_refuses_unmarked_and_discarded_writes_in_every_mode() -> Result<()> {
+async fn unmarked_and_discarded_writes_are_refused_in_every_mode() -> Result<()> {
     for mode in ["at", "held", "xa"] {
         let mut f = Fixture::new().await?;
-        f.set_level("1");
-        f.checks = "warn";
+        // These once turned the checks off.
+        f.environment = vec![
+            ("ACCEDE_SAFETY", "0".into()),
+            ("ACCEDE_CHECKS", "warn".into()),
+        ];
         let proxy = f.proxy(&["--mode", mode]).await?;
-        ensure!(!proxy.process.output().contains("without ACCEDE_SAFETY"));
-        f.until_safety(true, &format!("{mode} 1 0")).await?;
+        f.until_safety(true, &format!("{mode} - 0")).await?;
         let mut client = proxy.client().await?;
         let reads_wait = client.announcements.contains(&"accede.reads=wait".into());
         assert_eq!(reads_wait, mode == "held");
         assert!(client.run(TAKE).await?.contains("0A000"), "{mode}");
 
-        let mut job = Client::connect(proxy.port, &proxy.database, "-c accede.xid=local").await?;
+        let mut job = proxy.marked_client().await?;
         job.ok(&[TAKE, "DISCARD ALL", TAKE]).await?;
         let xid = f.begin().await?;
         job.set(xid).await?;
@@ -102,21 +98,49 @@ async fn level_refuses_unmarked_and_discarded_writes_in_every_mode() -> Result<(
 }
 
 #[tokio::test]
-async fn proxy_without_the_level_says_so_and_counts_unmarked_writes() -> Result<()> {
-    for (mode, shown) in [("at", "at"), ("held", "held, --reads nowait")] {
+async fn refused_writes_show_in_the_log_the_status_and_the_metrics() -> Result<()> {
+    for mode in ["at", "held", "xa"] {
         let f = Fixture::new().await?;
         let proxy = f.proxy(&["--mode", mode]).await?;
+        let mut client = proxy.client().await?;
+        for sql in [TAKE, TAKE, "TRUNCATE visits"] {
+            assert!(client.ok(&[sql]).await.is_err(), "{mode}: {sql}");
+        }
+        f.until_metric("accede_refused_writes_total 3").await?;
+        let status = f.accede(&["status"]).await?;
+        assert!(status.contains("has refused 3 unmarked writes"), "{status}");
+        let log = proxy.process.output();
+        for table in ["stock", "visits"] {
+            let lines = log.lines().filter(|line| line.contains("refused a write"));
+            assert_eq!(lines.filter(|it| it.contains(table)).count(), 1, "{log}");
+        }
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn proxy_that_opts_out_says_so_and_counts_unmarked_writes() -> Result<()> {
+    for (flags, shown) in [
+        (&["--mode", "at"][..], "at"),
+        (
+            &["--mode", "held", "--reads", "nowait"],
+            "held --reads nowait,",
+        ),
+    ] {
+        let f = Fixture::new().await?;
+        let proxy = f.proxy(&[flags, &[ALLOW_UNMARKED]].concat()).await?;
         let mut client = proxy.client().await?;
         client.ok(&[TAKE, "SELECT * FROM stock FOR UPDATE"]).await?;
         client.parse("", TAKE).execute("").sync().answer().await?;
         client.ok(&["SET accede.xid = 'local'", TAKE]).await?;
+        assert_eq!(f.count().await?, 97);
         until_page(&proxy.process, "metrics", "unmarked_writes_total 2\n").await?;
-        f.until_safety(false, &format!("{shown} off 2")).await?;
-        f.until_safety(false, "restart it with ACCEDE_SAFETY=1")
-            .await?;
-        f.until_safety(false, "none or asynchronous").await?;
+        let row = format!("{shown} {ALLOW_UNMARKED} 2");
+        for words in [&row, "Mark the clients", "none or asynchronous"] {
+            f.until_safety(false, words).await?;
+        }
         let log = proxy.process.output();
-        for text in ["runs without ACCEDE_SAFETY=1", "neither an XID nor"] {
+        for text in ["has lost its XID survives", "neither an XID nor"] {
             assert_eq!(log.matches(text).count(), 1, "{log}");
         }
         drop(proxy);
@@ -126,19 +150,13 @@ async fn proxy_without_the_level_says_so_and_counts_unmarked_writes() -> Result<
 }
 
 #[tokio::test]
-async fn unknown_level_and_unverified_certificate_stop_the_proxy() -> Result<()> {
-    let mut f = Processes::start().await?;
+async fn unverified_certificate_stops_the_proxy() -> Result<()> {
     let url = format!(
         "postgres://ann@127.0.0.1:{}/shop?sslrootcert=ca.pem",
         accede_test_servers::free_port()
     );
-    for (level, expected) in [
-        ("2", "\"2\" is not a level"),
-        ("1", "sslmode=verify-full, which ACCEDE_SAFETY=1 requires"),
-    ] {
-        f.set_level(level);
-        let output = f.spawn(&url, &[])?.refusal().await?;
-        assert!(output.contains(expected), "{output}");
-    }
+    let f = Processes::start().await?;
+    let output = f.spawn(&url, &[])?.refusal().await?;
+    assert!(output.contains("write sslmode=verify-full"), "{output}");
     Ok(())
 }

@@ -2,17 +2,15 @@
 
 use std::process::Command;
 
-use accede_proto::v1::Status;
 use accede_rm_agent::schema;
 use accede_test_servers::{free_port, mariadb, postgres};
 use accede_tests::daemon::{Daemon, binary, without_settings};
 use anyhow::{Result, ensure};
 use sqlx::{Connection as _, PgConnection};
 
-use crate::fixture::{Fixture, Processes, SOON, TAKE};
+use crate::fixture::{Fixture, Processes, SOON};
 
 const POSTGRES_TOO_OLD: &str = "but PostgreSQL 14 or later is required";
-const UNTESTED: &str = "but Accede is tested only with";
 const MARIADB_TOO_OLD: &str = "but MariaDB 10.11 or later is required";
 
 /// Keeps the other tests from passing only because the server lets everything through.
@@ -33,10 +31,9 @@ async fn managed_server_requires_tls_and_scram_and_gives_no_superuser() -> Resul
     Ok(())
 }
 
-fn start(f: &Processes, words: &str, variables: &[(&str, &str)]) -> Result<Daemon> {
+fn start(f: &Processes, words: &str) -> Result<Daemon> {
     let mut command = Command::new(binary());
     without_settings(&mut command);
-    command.envs(variables.iter().copied());
     command.args(["--coordinator", &f.coordinator_url]);
     command.args(words.split(' '));
     let port = free_port();
@@ -44,12 +41,7 @@ fn start(f: &Processes, words: &str, variables: &[(&str, &str)]) -> Result<Daemo
     Daemon::run(command, ([127, 0, 0, 1], port).into(), log)
 }
 
-async fn every_command_refuses(
-    f: &Processes,
-    url: &str,
-    variables: &[(&str, &str)],
-    reason: &str,
-) -> Result<()> {
+async fn every_command_refuses(f: &Processes, url: &str, reason: &str) -> Result<()> {
     for words in [
         "schema create URL",
         "schema check URL",
@@ -59,7 +51,7 @@ async fn every_command_refuses(
         "dev --listen 127.0.0.1:0 --proxy-listen 127.0.0.1:0 --database URL_missing",
         "serve --listen 127.0.0.1:0 --store URL",
     ] {
-        let mut process = start(f, &words.replace("URL", url), variables)?;
+        let mut process = start(f, &words.replace("URL", url))?;
         let has_failed = matches!(process.ended(SOON).await, Ok(false));
         let output = process.output();
         ensure!(has_failed && output.contains(reason), "{words}: {output}");
@@ -70,26 +62,9 @@ async fn every_command_refuses(
 #[tokio::test]
 #[ignore = "starts a MariaDB that reports an old version; ./dev test --slow runs it"]
 async fn old_mariadb_is_refused() -> Result<()> {
-    let server = mariadb::start_with("--version=10.5.27-MariaDB");
+    let server = mariadb::start_with("--version=10.10.7-MariaDB");
     let url = mariadb::database_on(&server.base_url).await;
-    every_command_refuses(&Processes::start().await?, &url, &[], MARIADB_TOO_OLD).await
-}
-
-#[tokio::test]
-#[ignore = "starts a MariaDB that reports an old version; ./dev test --slow runs it"]
-async fn old_mariadb_that_a_release_promised_is_refused_only_with_all_checks() -> Result<()> {
-    let server = mariadb::start_with("--version=10.6.20-MariaDB");
-    let url = mariadb::database_on(&server.base_url).await;
-    let f = Processes::start().await?;
-    every_command_refuses(&f, &url, &[("ACCEDE_CHECKS", "all")], MARIADB_TOO_OLD).await?;
-
-    let mut create = start(&f, &format!("schema create {url}"), &[])?;
-    assert!(create.ended(SOON).await?, "{}", create.output());
-    let proxy = f.proxy_to(&url, &[]).await?;
-    for output in [create.output(), proxy.process.output()] {
-        assert_eq!(output.matches(UNTESTED).count(), 1, "{output}");
-    }
-    Ok(())
+    every_command_refuses(&Processes::start().await?, &url, MARIADB_TOO_OLD).await
 }
 
 #[tokio::test]
@@ -106,7 +81,7 @@ async fn mariadb_that_poses_as_mysql_is_refused() -> Result<()> {
 #[ignore = "needs PostgreSQL 13"]
 async fn old_postgres_is_refused_before_anything_is_set_up() -> Result<()> {
     let f = Fixture::bare(postgres::database().await).await?;
-    every_command_refuses(&f, &f.url, &[], POSTGRES_TOO_OLD).await?;
+    every_command_refuses(&f, &f.url, POSTGRES_TOO_OLD).await?;
     let tables = "SELECT count(*) FROM pg_tables WHERE schemaname = 'public'";
     assert_eq!(f.number(tables).await?, 0);
     Ok(())
@@ -114,20 +89,14 @@ async fn old_postgres_is_refused_before_anything_is_set_up() -> Result<()> {
 
 #[tokio::test]
 #[ignore = "needs PostgreSQL 13"]
-async fn old_postgres_that_a_release_has_set_up_still_commits_with_a_warning() -> Result<()> {
+async fn old_postgres_that_has_the_tables_is_refused_too() -> Result<()> {
     let f = Fixture::bare(postgres::database().await).await?;
     let setup = [
         include_str!("../../../../rm-agent/migrations/postgres/0001_accede.sql"),
         include_str!("../../../../rm-agent/migrations/postgres/0002_accede_fence.sql"),
-        "CREATE TABLE stock (product int PRIMARY KEY, count int); INSERT INTO stock VALUES (1, 100)",
     ];
     f.client().await?.ok(&setup).await?;
-    schema::check(&f.url).await?;
-    let (proxy, xid) = (f.proxy(&["--mode", "held"]).await?, f.begin().await?);
-    proxy.client_in(xid).await?.ok(&[TAKE]).await?;
-    assert_eq!(f.commit(xid).await?, Status::Committed);
-    assert_eq!(f.count().await?, 99);
-    let output = proxy.process.output();
-    assert!(output.contains(UNTESTED), "{output}");
+    let output = f.spawn(&f.url, &["--mode", "held"])?.refusal().await?;
+    assert!(output.contains(POSTGRES_TOO_OLD), "{output}");
     Ok(())
 }

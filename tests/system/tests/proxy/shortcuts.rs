@@ -8,7 +8,7 @@ use accede_rm_agent::schema;
 use accede_test_servers::until;
 use anyhow::{Result, ensure};
 
-use crate::fixture::{Fixture, TAKE};
+use crate::fixture::{ALLOW_UNMARKED, Fixture, TAKE};
 
 const LOCAL: &str = "SET accede.xid = 'local'";
 
@@ -203,7 +203,9 @@ async fn ordinary_write_that_a_savepoint_has_taken_back_does_not_wait() -> Resul
 #[tokio::test]
 async fn ordinary_statements_get_the_same_answers_as_without_the_proxy() -> Result<()> {
     let f = fixture().await?;
-    let (proxy, xid) = (f.proxy(PATIENT).await?, f.begin().await?);
+    // Only an unmarked statement that the proxy just relays can drop its statements unnoticed.
+    let proxy = f.proxy(&[PATIENT, &[ALLOW_UNMARKED]].concat()).await?;
+    let xid = f.begin().await?;
     proxy.client_in(xid).await?.ok(&[TAKE]).await?;
     let (mut client, mut direct) = (proxy.client().await?, f.client().await?);
     client.ok(&[LOCAL]).await?;

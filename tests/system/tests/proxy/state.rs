@@ -60,20 +60,23 @@ async fn check(f: &Fixture, first: &Proxy, proxy: &Proxy) -> Result<()> {
     let xid = f.begin().await?;
     first.client_in(xid).await?.ok(&["SELECT 1"]).await?;
     let mut client = proxy.client_in(xid).await?;
+    let at_login = client.announcements.clone();
+    ensure!(at_login.contains(&"accede.proxy=on".into()), "{at_login:?}");
     follow_states(&mut client).await?;
-    client.ok(&["SET accede.xid = ''"]).await?;
+    // The steps have discarded a write.
+    f.roll_back(xid).await?;
+    client.ok(&["SET accede.xid = 'local'"]).await?;
     follow_states(&mut client).await.context("without an XID")?;
 
+    let xid = f.begin().await?;
+    first.client_in(xid).await?.ok(&["SELECT 1"]).await?;
     client.set(xid).await?;
     let level = "SET TRANSACTION ISOLATION LEVEL SERIALIZABLE";
     client.ok(&["BEGIN", QUESTION, level, "COMMIT"]).await?;
     client
         .ok(&["DELETE FROM stock WHERE false", "BEGIN", TAKE])
         .await?;
-    assert_eq!(
-        std::mem::take(&mut client.announcements),
-        ["accede.proxy=on"]
-    );
+    assert_eq!(std::mem::take(&mut client.announcements), at_login);
     client
         .ok(&["COMMIT", "UPDATE stock SET count = 5 WHERE product = 2"])
         .await?;

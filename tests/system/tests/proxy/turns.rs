@@ -66,7 +66,8 @@ async fn wait_adds_no_log_entry_and_ends_with_a_cancel_request() -> Result<()> {
     );
     owning.ok(&["BEGIN", LOCK]).await?;
     let before = log_length(&f).await?;
-    waiting.query(TAKE).send().await?;
+    // A canceled write would roll its global transaction back.
+    waiting.query(LOCK).send().await?;
     f.until_queued(waiter, 1).await?;
     waiting.cancel().await?;
     let answer = waiting.answer().await?;

@@ -7,7 +7,7 @@ use anyhow::Result;
 
 use crate::{
     client::Client,
-    fixture::{Fixture, TAKE, port_and_database},
+    fixture::{ALLOW_UNMARKED, Fixture, TAKE, port_and_database},
 };
 
 #[tokio::test]
@@ -50,19 +50,24 @@ async fn any_sql_commits_and_rolls_back_without_the_capture() -> Result<()> {
             .await?
             .ends_with("COMMIT, idle")
     );
-    client
-        .ok(&["BEGIN", "DELETE FROM note", "SET accede.xid = ''"])
-        .await?;
-    assert_eq!(client.run("DELETE FROM line").await?, "error 0A000, failed");
     assert_eq!(f.commit(xid).await?, Status::Committed);
     assert_eq!((f.count().await?, f.number(made).await?), (99, 1));
+
+    client.set(f.begin().await?).await?;
+    client
+        .ok(&["BEGIN", "DELETE FROM note", "SET accede.xid = 'local'"])
+        .await?;
+    assert_eq!(client.run("DELETE FROM line").await?, "error 0A000, failed");
     Ok(())
 }
 
 #[tokio::test]
 async fn required_setting_refuses_a_write_without_an_xid() -> Result<()> {
     let f = Fixture::new().await?;
-    let (proxy, xid) = (f.proxy(&["--mode", "xa"]).await?, f.begin().await?);
+    let (proxy, xid) = (
+        f.proxy(&["--mode", "xa", ALLOW_UNMARKED]).await?,
+        f.begin().await?,
+    );
     let mut client = Client::connect(
         proxy.port,
         &port_and_database(&f.url)?.1,

@@ -98,8 +98,13 @@ impl<H: Host> Connection<'_, H> {
             Some(place) => {
                 self.switch(place).await?;
                 let (owner, effect) = (Owner::Refusal(error), Effect::Names(NAME.into()));
+                // Both texts are syntax errors, but a peer takes only the first for a failed write.
+                let text = match self.batch.has_write {
+                    true => REFUSED,
+                    false => b"SELECT accede proxy refused a statement",
+                };
                 self.servers
-                    .send_parse((NAME, Parsed::Unknown), (REFUSED, NONE), owner, effect);
+                    .send_parse((NAME, Parsed::Unknown), (text, NONE), owner, effect);
             }
             None => self.report(&error),
         }

@@ -118,9 +118,8 @@ async fn retryable_branch_failure_neither_delays_the_rollback_response_nor_uses_
 }
 
 #[tokio::test]
-async fn local_xa_rollback_rolls_back_the_transaction_in_strict_mode() -> Result<()> {
-    let mut fixture = Fixture::new().await?;
-    fixture.restart_with(&[["--seata-xa-strict", ""]]).await?;
+async fn local_xa_rollback_rolls_back_the_transaction() -> Result<()> {
+    let fixture = Fixture::new().await?;
     let mut java = Client::java(&fixture, "stock", DSN).await?;
     let mut reporter = Client::java(&fixture, "stock", "").await?;
     java.resource = DSN;

@@ -80,7 +80,10 @@ async fn settle_says_what_is_waiting_and_fails_at_once_if_that_is_stuck() -> Res
         waiting.contains(&format!("{xid} (order) is active")),
         "{waiting}"
     );
-    client.ok(&["UPDATE stock SET count = 7"]).await?;
+    shop.direct()
+        .await?
+        .ok(&["UPDATE stock SET count = 7"])
+        .await?;
     dev.decide_to_roll_back(xid).await?;
     let stuck = failure(600_000).await?;
     assert!(

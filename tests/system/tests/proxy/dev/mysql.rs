@@ -31,7 +31,7 @@ impl Session {
         let xid = dev.begin().await?;
         self.run(&format!("SET accede.xid = '{xid}'")).await?;
         self.run(sql).await.with_context(|| dev.log())?;
-        self.run("SET accede.xid = ''").await?;
+        self.run("SET accede.xid = 'local'").await?;
         Ok(xid)
     }
 
@@ -58,14 +58,12 @@ async fn with_stock() -> Result<(Database, Session)> {
     Ok((database, direct))
 }
 
-/// Connects to the URL that `accede dev` has printed for its first database.
+/// Connects to the URL that `accede dev` has printed for its first database, for ordinary writes.
 async fn session(dev: &Dev) -> Result<Session> {
-    Session::open(
-        dev.ready["databases"][0]["url"]
-            .as_str()
-            .context("no URL")?,
-    )
-    .await
+    let url = dev.ready["databases"][0]["url"].as_str();
+    let mut session = Session::open(url.context("no URL")?).await?;
+    session.run("SET accede.xid = 'local'").await?;
+    Ok(session)
 }
 
 #[tokio::test]
@@ -267,10 +265,11 @@ async fn the_flags_of_the_proxy_apply_to_each_database() -> Result<()> {
     direct
         .run("CREATE TRIGGER kept BEFORE UPDATE ON stock FOR EACH ROW SET NEW.count = NEW.count")
         .await?;
-    let flags = "--allow-trigger stock:kept --escrow-column stock:count:0.. --require-transaction";
+    let flags = "--allow-trigger stock:kept --escrow-column stock:count:0..";
     let flags = Vec::from_iter(flags.split(' ').chain(["--database", &shop.url]));
     let dev = Dev::start(&flags).await?;
     let mut client = session(&dev).await?;
+    client.run("SET accede.xid = ''").await?;
     assert!(client.run(TAKE).await.is_err());
     // Without escrow, the second write would wait for the first one's decision.
     let first = client.write(&dev, TAKE).await?;

@@ -2,8 +2,6 @@
 
 use super::*;
 
-const REQUIRED: &str = "-c accede.xid=required";
-
 async fn create_copy_and_drop_databases(mode: &str) -> Result<()> {
     let base = Database::empty().await?;
     let (test, copy) = (base.sibling("t")?, base.sibling("c")?);
@@ -50,6 +48,55 @@ async fn databases_can_be_created_copied_dropped_and_created_again_in_at_mode() 
 #[tokio::test]
 async fn databases_can_be_created_copied_dropped_and_created_again_in_held_mode() -> Result<()> {
     create_copy_and_drop_databases("held").await
+}
+
+#[tokio::test]
+async fn database_is_let_go_with_or_without_an_agent_and_the_proxy() -> Result<()> {
+    let base = Database::empty().await?;
+    let dev = Dev::on(&base, "held").await?;
+    let (test, copy, renamed) = (base.sibling("t")?, base.sibling("c")?, base.sibling("r")?);
+    let (test, copy, renamed) = (&test.name, &copy.name, &renamed.name);
+    for mut admin in [dev.client(&base.name).await?, base.direct().await?] {
+        for has_agent in [false, true] {
+            admin.ok(&[&format!("CREATE DATABASE {test}")]).await?;
+            dev.client(test).await?.ok(&[STOCK]).await?;
+            for (used, sql) in [
+                (test, format!("CREATE DATABASE {copy} TEMPLATE {test}")),
+                (copy, format!("ALTER DATABASE {copy} RENAME TO {renamed}")),
+                (renamed, format!("DROP DATABASE {renamed}")),
+                (test, format!("DROP DATABASE {test}")),
+            ] {
+                let mut client = dev.client(used).await?;
+                client.ok(&[COUNT]).await?;
+                if has_agent {
+                    dev.commit(dev.take(&mut client).await?).await?;
+                }
+                drop(client);
+                admin.ok(&[&sql]).await?;
+            }
+        }
+    }
+    dev.stop().await
+}
+
+#[tokio::test]
+async fn held_mode_reports_a_trigger_that_notifies_unless_the_database_commits_last() -> Result<()>
+{
+    let shop = Database::with_stock().await?;
+    let trigger = "
+        CREATE FUNCTION tell() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN NOTIFY sold; RETURN NULL; END';
+        CREATE TRIGGER announce AFTER UPDATE ON stock EXECUTE FUNCTION tell()";
+    shop.direct().await?.ok(&[trigger]).await?;
+    for more in [&[][..], &["--commit-last"]] {
+        let dev =
+            Dev::start(&[&["--database", &shop.url, "--mode", "held"], more].concat()).await?;
+        let log = dev.log();
+        for part in ["announce", "--commit-last"] {
+            assert_eq!(log.contains(part), more.is_empty(), "{log}");
+        }
+        dev.stop().await?;
+    }
+    Ok(())
 }
 
 #[tokio::test]
@@ -106,13 +153,11 @@ async fn transactions_work_after_tables_or_the_schema_are_emptied_or_replaced() 
 }
 
 #[tokio::test]
-async fn required_lets_a_new_database_be_migrated_and_then_catches_a_lost_xid() -> Result<()> {
+async fn new_database_can_be_migrated_and_then_catches_a_lost_xid() -> Result<()> {
     let shop = Database::empty().await?;
-    let url = format!("{}?options=-c%20accede.xid%3Drequired", shop.url);
-    let dev = Dev::start(&["--database", &url]).await?;
-    let connect = async || Client::connect(dev.port(0)?, &shop.name, REQUIRED).await;
-    connect().await?.ok(&[STOCK]).await?;
-    let mut client = connect().await?;
+    let dev = Dev::on(&shop, "at").await?;
+    dev.client(&shop.name).await?.ok(&[STOCK]).await?;
+    let mut client = Client::connect(dev.port(0)?, &shop.name, "").await?;
     assert_eq!(client.run("DELETE FROM stock").await?, "error 0A000, idle");
     dev.check_transactions(&mut client).await?;
     dev.stop().await

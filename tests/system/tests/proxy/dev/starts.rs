@@ -21,7 +21,7 @@ async fn undecided_rows_are_rolled_back_by_a_stop_or_by_the_start_after_a_kill()
     dev.take(&mut client).await?;
     dev.write(&mut client, "INSERT INTO note VALUES (1, 1)")
         .await?;
-    client.ok(&["UPDATE note SET n = 2"]).await?;
+    shop.direct().await?.ok(&["UPDATE note SET n = 2"]).await?;
     assert_eq!(shop.value(COUNT).await?, "99");
 
     let dev = dev
@@ -101,7 +101,7 @@ async fn a_database_that_a_proxy_serves_for_a_plain_dev_is_refused_while_it_has_
     proxy.args(["proxy", &shop.url, "--coordinator", coordinator]);
     proxy.args(["--listen", &format!("127.0.0.1:{port}")]);
     let _proxy = proxy.stderr(Stdio::null()).kill_on_drop(true).spawn()?;
-    let mut client = until(async || Client::connect(port, &shop.name, "").await).await?;
+    let mut client = until(async || Client::connect(port, &shop.name, MARKED).await).await?;
     let xid = plain.take(&mut client).await?;
 
     let refusal = Dev::refusal(&["--database", &shop.url]).await?;
@@ -202,7 +202,7 @@ async fn a_stock_server_works_with_an_ordinary_role_and_across_its_restart() -> 
     assert!(refusal.contains("max_prepared_transactions"), "{refusal}");
 
     let dev = Dev::start(&["--database", &url("shop"), "--mode", "held"]).await?;
-    let mut client = Client::connect_as("app", dev.port(0)?, "shop", "").await?;
+    let mut client = Client::connect_as("app", dev.port(0)?, "shop", MARKED).await?;
     client.ok(&[STOCK]).await?;
     dev.check_transactions(&mut client).await?;
     dev.stop().await?;
@@ -210,9 +210,9 @@ async fn a_stock_server_works_with_an_ordinary_role_and_across_its_restart() -> 
     // One transaction spans two servers.
     let other = Database::with_stock().await?;
     let dev = Dev::start(&["--database", &url("shop"), "--database", &other.url]).await?;
-    let mut client = Client::connect_as("app", dev.port(0)?, "shop", "").await?;
+    let mut client = Client::connect_as("app", dev.port(0)?, "shop", MARKED).await?;
     let xid = dev.take(&mut client).await?;
-    let mut second = Client::connect(dev.port(1)?, &other.name, "").await?;
+    let mut second = Client::connect(dev.port(1)?, &other.name, MARKED).await?;
     second.set(xid).await?;
     second.ok(&["DELETE FROM stock"]).await?;
     server.down();

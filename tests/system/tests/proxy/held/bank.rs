@@ -276,7 +276,7 @@ async fn kill_during_a_commit_of_two_prepared_branches_loses_nothing() -> Result
         (PREPARE, Point::Registered, Victim::Proxy(0)),
         (COMMIT_PREPARED, Point::Registered, Victim::Database(1)),
     ];
-    survive([&["--reads", "wait"]; 2], &steps, &usual).await
+    survive([&[]; 2], &steps, &usual).await
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -11,7 +11,7 @@ use super::{
     script::{Protocol, Stage},
     service::{Database, Service},
 };
-use crate::fixture::Fixture;
+use crate::fixture::{ALLOW_UNMARKED, Fixture};
 
 /// Returns a report of the cases that failed.
 async fn play(file: &str, mut stage: Stage<'_>, protocol: Protocol) -> Result<String> {
@@ -81,12 +81,12 @@ async fn connections_of_one_xid_take_turns() -> Result<()> {
 
 #[tokio::test]
 async fn wait_for_a_turn_or_a_lock_ends_at_the_limit() -> Result<()> {
-    check("timeouts.txt", &["--lock-wait", "1s", "--reads", "wait"]).await
+    check("timeouts.txt", &["--lock-wait", "1s"]).await
 }
 
 #[tokio::test]
 async fn read_waits_for_the_undecided_writers_of_its_rows() -> Result<()> {
-    check("reads.txt", &["--reads", "wait"]).await
+    check("reads.txt", &[]).await
 }
 
 #[tokio::test]
@@ -96,7 +96,7 @@ async fn advisory_locks_last_until_the_decision() -> Result<()> {
 
 #[tokio::test]
 async fn what_cannot_be_held_is_refused_with_a_remedy() -> Result<()> {
-    check("refusals.txt", &[]).await
+    check("refusals.txt", &[ALLOW_UNMARKED]).await
 }
 
 #[tokio::test]

@@ -111,7 +111,7 @@ struct World<'a> {
 impl World<'_> {
     async fn member(&self) -> Result<Member> {
         Ok(Member {
-            client: self.s.proxy.app().await?,
+            client: self.s.proxy.marked_app().await?,
             global: None,
             role: ROLE,
             stored: vec![Vec::new(); STATES.len()],
@@ -130,7 +130,11 @@ impl World<'_> {
     async fn run(&mut self, who: usize, sql: &str) -> Result<String> {
         let protocol = [Protocol::Simple, Protocol::Extended][self.random.random_range(0..2)];
         let client = &mut self.members[who].client;
-        let answer = protocol.queue(client, sql).answer().await?;
+        let answer = match sql.contains("TABLE mine") {
+            // These writes often fail, which must not roll the global transaction back.
+            true => protocol.attempt(client, sql).await?,
+            false => protocol.queue(client, sql).answer().await?,
+        };
         self.log += &format!("{who} {protocol:?}: {sql} => {answer}\n");
         Ok(answer)
     }

@@ -35,7 +35,7 @@ async fn xid_beyond_the_session_limit_is_refused_and_plain_traffic_is_not() -> R
     assert_eq!(refused.run("SELECT put(2)").await?, "error 53300, idle");
     let told = format!("{} {}", refused.error, refused.hint);
     assert!(told.contains("--max-held-sessions"), "{told}");
-    s.proxy.app().await?.ok(&["SELECT put(3)"]).await?;
+    s.proxy.marked_app().await?.ok(&["SELECT put(3)"]).await?;
     s.proxy.app_in(first).await?.ok(&["SELECT put(4)"]).await?;
     assert_eq!(s.f.commit(first).await?, Status::Committed);
     s.proxy.until_metric("held_sessions 0").await
@@ -99,7 +99,7 @@ async fn held_session_ends_at_max_hold_or_at_the_deadline_without_a_coordinator(
         s.f.coordinator.take().context("it is running")?.kill()?;
         s.direct.ok(&[PUT]).await?;
         assert_eq!(client.run("SELECT 1").await?, "error 40000, idle");
-        s.proxy.app().await?.ok(&["SELECT put(2)"]).await
+        s.proxy.marked_app().await?.ok(&["SELECT put(2)"]).await
     };
     tokio::try_join!(max_hold, dead_coordinator)?;
     Ok(())

@@ -67,7 +67,7 @@ async fn long_text_takes_a_few_times_its_size() -> Result<()> {
     // The server stops at the syntax error, but the proxy reads all of the text.
     for repeated in ["(1, NULL), ", "; DELETE FROM t"] {
         let s = Service::new(&[]).await?;
-        let mut client = s.proxy.app().await?;
+        let mut client = s.proxy.marked_app().await?;
         let before = megabytes(s.proxy.process.pid(), "VmHWM:")?;
         let text = repeated.repeat(MEGABYTES * 1_000_000 / repeated.len());
         let answer = client.run(&format!("INSERT {text}")).await?;

@@ -59,23 +59,12 @@ const ROWS: &[Row] = &[
         words: WORKS,
     },
     Row {
-        text: "An unmarked write changes its row",
+        text: "A write that bypasses the proxy changes its row",
         script: "direct: INSERT INTO t VALUES (1)
                  a: UPDATE t SET n = 1
-                 plain: SET lock_timeout = '50ms'
-                 plain: UPDATE t SET n = 1 => ?",
+                 admin: SET lock_timeout = '50ms'
+                 admin: UPDATE t SET n = 1 => ?",
         words: &[("error 55P03", "**waits**"), ("UPDATE 1", "goes on")],
-    },
-    Row {
-        text: "Two requests increment a counter under a lock outside the database",
-        script: "direct: INSERT INTO t VALUES (1)
-                 a: UPDATE t SET n = 1
-                 y: SELECT set_config('my.read', n::text, false) FROM t
-                 commit X => committed
-                 y: UPDATE t SET n = setting('my.read')::int + 1
-                 commit Y => committed
-                 direct: SELECT n FROM t",
-        words: &[("row 1", "**an update is lost**"), ("row 2", "both count")],
     },
     Row {
         text: "A second connection writes while the first has uncommitted writes (`REQUIRES_NEW`)",
@@ -119,11 +108,11 @@ const ROWS: &[Row] = &[
     },
     // This is the last row, because a stuck transaction keeps its locks.
     Row {
-        text: "It rolls back after an unmarked write has changed its row",
+        text: "It rolls back after a write that has bypassed the proxy",
         script: "direct: INSERT INTO t VALUES (1)
                  a: UPDATE t SET n = 1
-                 plain: SET lock_timeout = '50ms'
-                 plain: UPDATE t SET n = 2 => ?
+                 admin: SET lock_timeout = '50ms'
+                 admin: UPDATE t SET n = 2 => ?
                  roll back X",
         words: &[("rolled back", "is undone"), ("stuck", "**is stuck**")],
     },

@@ -8,7 +8,7 @@ use accede_proto::{Xid, v1::Status};
 use anyhow::{Result, ensure};
 
 use self::generate::{Program, Request};
-use super::service::{Service, seeds};
+use super::service::{CONFLICT, Service, seeds};
 use crate::{client::Client, fixture::Proxy};
 
 const TABLES: &str = "SELECT concat_ws(' ', ARRAY(SELECT t FROM t ORDER BY t),
@@ -50,15 +50,26 @@ async fn ask(client: &mut Client, request: &Request) -> Result<String> {
 
 impl Bench {
     /// Runs the program without a proxy. Returns the answers, and the tables.
-    ///
-    /// A step moves to the previous connection while that one keeps the turn.
     async fn run_directly(&mut self, program: &mut Program) -> Result<(Vec<String>, String)> {
+        loop {
+            if let Some(answers) = self.adjust(program).await? {
+                return Ok((answers, self.s.direct.value(TABLES).await?));
+            }
+        }
+    }
+
+    /// Runs the program directly, and changes what a held session cannot run alike:
+    ///
+    /// - A step moves to the previous connection while that one keeps the turn.
+    /// - A step that loses writes would end the program, by dooming its global transaction. It
+    ///   becomes a conflict, which does not. Then this returns `None`, and the program must start over.
+    async fn adjust(&mut self, program: &mut Program) -> Result<Option<Vec<String>>> {
         self.s.reset().await?;
         let (mut clients, mut answers) = (Vec::new(), Vec::new());
         for _ in 0..program.connections {
             clients.push(self.s.database.client().await?);
         }
-        let (mut keeps_turn, mut has_failed) = (None, false);
+        let (mut keeps_turn, mut has_failed, mut has_written) = (None, false, false);
         for (connection, request) in program.steps() {
             *connection = keeps_turn.unwrap_or(*connection);
             if has_failed && let Request::Parse(name, _) = request {
@@ -66,19 +77,35 @@ impl Bench {
                 *request = Request::Close(name.clone());
             }
             if has_failed && request.may_commit_first() {
-                // A COMMIT of lost writes would end the program, by dooming its global transaction.
+                // The proxy refuses a COMMIT after a failure has rolled back writes.
                 *request = Request::Finish("ROLLBACK");
             }
             let answer = ask(&mut clients[*connection], request).await?;
+            let is_conflict = answer.contains("error 40001");
+            let fails = answer.contains("error") && !is_conflict;
+            let has_ended = answer.contains("ROLLBACK");
+            has_written |= request.may_write();
+            let loses_writes = match has_failed {
+                // The rest of the request runs in a new local transaction, or after a savepoint.
+                true => has_ended && request.is_several(),
+                false => fails || has_ended && !request.only_leaves_savepoints(),
+            };
+            if has_written && loses_writes {
+                *request = match has_failed {
+                    true => Request::Finish("ROLLBACK"),
+                    false => Request::Query(vec![CONFLICT.to_owned()]),
+                };
+                return Ok(None);
+            }
             has_failed = answer.contains("failed [");
             if answer.contains("idle [") {
-                keeps_turn = None;
+                (keeps_turn, has_written) = (None, false);
             } else if !request.only_reads() || answer.contains("error") {
                 keeps_turn = Some(*connection);
             }
             answers.push(answer);
         }
-        Ok((answers, self.s.direct.value(TABLES).await?))
+        Ok(Some(answers))
     }
 
     /// Describes the first difference, if any.
@@ -103,7 +130,6 @@ impl Bench {
         committed: Option<&String>,
     ) -> Result<()> {
         let before = self.s.direct.value(TABLES).await?;
-        let has_failed = answers.iter().any(|answer| answer.contains("error 2350"));
         let (mut clients, mut answers) = (Vec::new(), answers.iter());
         for number in 0..program.connections {
             let proxy = if number == RELAYED {
@@ -111,13 +137,21 @@ impl Bench {
             } else {
                 &self.s.proxy
             };
-            clients.push(proxy.app().await?);
+            clients.push(proxy.marked_app().await?);
         }
+        let f = &self.s.f;
         let mut play = async |clients: &mut [Client], steps: &[(usize, Request)]| -> Result<bool> {
             for ((connection, request), expected) in steps.iter().zip(&mut answers) {
                 let client = &mut clients[*connection];
                 let found = ask(client, request).await?;
-                if found.contains("error 0A000") && client.error.contains("isolation") {
+                // Above READ COMMITTED, a stronger level is refused, and a conflict is final.
+                let is_refused =
+                    found.contains("error 0A000") && client.error.contains("isolation");
+                let is_final = found.contains("error 40000") && {
+                    f.ended(xid).await?;
+                    f.outcome(xid).await?.retryable
+                };
+                if is_refused || is_final {
                     return Ok(false);
                 }
                 let error = &client.error;
@@ -125,11 +159,6 @@ impl Bench {
                     found == *expected,
                     "{connection}: {request:?}\n  directly: {expected}\n  held:     {found}\n  last error: {error}"
                 );
-                // A local commit that fails on a deferred constraint may doom the transaction.
-                let may_be_doomed = found.contains("error 2350") && found.contains("idle [");
-                if may_be_doomed && client.run("SELECT").await?.contains("error 40000") {
-                    return Ok(false);
-                }
             }
             Ok(true)
         };
@@ -138,17 +167,16 @@ impl Bench {
             client.set(xid).await?;
         }
         let is_accepted = play(&mut clients, &program.inside).await?;
-        let mut expected = committed.filter(|_| is_accepted);
+        let expected = committed.filter(|_| is_accepted);
         if expected.is_none() {
             self.s.f.roll_back(xid).await?;
         } else if self.s.f.commit(xid).await? != Status::Committed {
-            // Unless the program has repeated that commit's writes, the global commit fails.
             let reason = self.s.f.outcome(xid).await?.reason.unwrap_or_default();
             ensure!(
-                has_failed && reason.detail.contains("(error 2350"),
+                reason.detail.contains("retrying the local one"),
                 "{reason:?}"
             );
-            expected = None;
+            return Ok(());
         }
         let (expected, found) = (
             expected.unwrap_or(&before),
@@ -187,7 +215,7 @@ impl Bench {
 
 #[tokio::test]
 async fn random_programs_give_the_same_answers_and_tables_as_without_an_xid() -> Result<()> {
-    let flags = ["--lock-wait", "10s", "--reads", "wait"];
+    let flags = ["--lock-wait", "10s"];
     let s = Service::new(&flags).await?;
     let replica = s.f.held_proxy(&s.database.url, &flags).await?;
     let mut bench = Bench { s, replica };

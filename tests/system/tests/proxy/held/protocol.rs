@@ -7,7 +7,7 @@ use futures_util::future::try_join_all;
 
 use super::{
     script::SILENCE,
-    service::{Service, is_long},
+    service::{CONFLICT, Service, is_long},
 };
 use crate::client::Client;
 
@@ -49,10 +49,10 @@ const SCRIPTS: &[(&str, &[Step])] = &[
     ]),
     ("a pipeline is one transaction, and is skipped after an error", &[
         |c| ready(c.parse("put", PUT).bind("", "put", &["1"]).fetch("", 0).bind("", "put", &["2"]).fetch("", 0).sync()),
-        |c| ready(c.bind("", "put", &["3"]).fetch("", 0).bind("", "put", &["1"]).fetch("", 0).parse("late", THREE).sync()),
+        |c| ready(c.bind("", "put", &["3"]).fetch("", 0).parse("", CONFLICT).execute("").parse("late", THREE).sync()),
         |c| ready(c.execute("late").sync()),
-        |c| ready(c.bind("", "put", &["no number"]).fetch("", 0).sync()),
-        |c| up_to("ZZZ", c.pipeline(&["SELECT put(4)"]).pipeline(&["nonsense"]).query("SELECT put(5)")),
+        |c| ready(c.parse("", "SELECT $1::int").bind("", "", &["no number"]).fetch("", 0).sync()),
+        |c| up_to("ZZZ", c.pipeline(&["SELECT put(4)"]).pipeline(&["SELECT nonsense"]).query("SELECT put(5)")),
     ]),
     ("descriptions", &[
         |c| ready(c.parse("put", PUT).message(DESCRIBE, "Sput\0").sync()),
@@ -76,8 +76,8 @@ const SCRIPTS: &[(&str, &[Step])] = &[
         |c| ready(c.bind("", "", &["3"]).fetch("", 0).sync()),
     ]),
     ("names are taken and freed", &[
-        |c| ready(c.parse("a", THREE).parse("a", PUT).sync()),
-        |c| ready(c.parse("b", "nonsense").sync()),
+        |c| ready(c.parse("a", THREE).parse("a", "SELECT 1").sync()),
+        |c| ready(c.parse("b", "SELECT nonsense").sync()),
         |c| ready(c.parse("b", THREE).message(CLOSE, "Sa\0").message(CLOSE, "Smissing\0").execute("b").sync()),
         |c| ready(c.execute("a").sync()),
         |c| ready(c.parse("a", "SELECT put(1)").execute("a").sync()),
@@ -105,7 +105,7 @@ const SCRIPTS: &[(&str, &[Step])] = &[
         |c| up_to("C", c.bind("", "", &["1"]).fetch("", 0).message(FLUSH, "")),
         |c| up_to("s", c.parse("", THREE).bind("", "", &[]).fetch("", 1).message(FLUSH, "")),
         |c| ready(c.fetch("", 0).sync()),
-        |c| up_to("E", c.parse("", "SELECT put(1)").execute("").message(FLUSH, "")),
+        |c| up_to("E", c.parse("", CONFLICT).execute("").message(FLUSH, "")),
         |c| ready(c.pipeline(&["SELECT put(2)"])),
         |c| up_to("C", c.parse("", "BEGIN").execute("").message(FLUSH, "")),
         |c| ready(c.pipeline(&["SELECT put(3)", "COMMIT"])),
@@ -127,11 +127,15 @@ const SCRIPTS: &[(&str, &[Step])] = &[
         |c| ready(c.pipeline(&["COPY t TO STDOUT"])),
     ]),
     ("COPY that fails", &[
+        |c| ready(c.query("BEGIN; SAVEPOINT p")),
         |c| up_to("GZ", c.query("COPY t (id) FROM STDIN").message(COPY_DATA, "1\nno\n").message(COPY_DATA, "2\n").message(COPY_DONE, "")),
+        |c| ready(c.query("ROLLBACK TO p")),
         |c| up_to("GZ", c.query("COPY t (id) FROM STDIN").message(COPY_DATA, "3\n").message(COPY_FAIL, "no\0")),
+        |c| ready(c.query("ROLLBACK TO p")),
         |c| up_to("G", c.pipeline(&["COPY t (id) FROM STDIN"])),
         |c| ready(c.message(COPY_FAIL, "no\0").sync()),
-        |c| up_to("GZ", c.query("COPY missing FROM STDIN").message(COPY_DATA, "4\n").message(COPY_DONE, "").query("SELECT put(5)")),
+        |c| ready(c.query("ROLLBACK TO p")),
+        |c| up_to("GZ", c.query("COPY missing FROM STDIN").message(COPY_DATA, "4\n").message(COPY_DONE, "").query("ROLLBACK TO p; SELECT put(5); COMMIT")),
     ]),
     ("large messages and long pipelines", &[
         |c| ready(c.query(&format!("SELECT md5('{}')", "x".repeat(1 << 20)))),
@@ -161,7 +165,7 @@ async fn each_message_is_answered_as_without_a_proxy_even_through_a_relay() -> R
     for (name, steps) in SCRIPTS {
         let mut expected = transcript(s.database.client().await?, steps).await?;
         expected.push(s.direct.ids().await?);
-        for route in ["held", "relayed", "plain"] {
+        for route in ["held", "relayed", "ordinary"] {
             s.reset().await?;
             let xid = s.f.begin().await?;
             s.proxy
@@ -172,7 +176,7 @@ async fn each_message_is_answered_as_without_a_proxy_even_through_a_relay() -> R
             let client = match route {
                 "held" => s.proxy.app_in(xid).await?,
                 "relayed" => replica.app_in(xid).await?,
-                _ => s.proxy.app().await?,
+                _ => s.proxy.marked_app().await?,
             };
             let found = transcript(client, steps).await;
             let mut found = found.unwrap_or_else(|error| vec![format!("{error:#}")]);
@@ -227,9 +231,14 @@ async fn eight_connections_of_one_xid_run_many_local_transactions_at_once() -> R
     let work = async |first: i32| -> Result<()> {
         let mut client = s.proxy.app_in(xid).await?;
         for id in first..first + each {
-            let end = if id % 4 == 0 { "ROLLBACK" } else { "COMMIT" };
             let put = format!("SELECT put({id})");
-            client.ok(&["BEGIN", &put, "SELECT 1", end]).await?;
+            client.ok(&["BEGIN", &put, "SELECT 1"]).await?;
+            if id % 4 == 0 {
+                client.run(CONFLICT).await?;
+                client.ok(&["ROLLBACK"]).await?;
+            } else {
+                client.ok(&["COMMIT"]).await?;
+            }
         }
         Ok(())
     };

@@ -11,8 +11,6 @@ use rand::{RngExt as _, SeedableRng as _, rngs::StdRng, seq::IndexedRandom as _}
 use super::service::{Database, Service, seeds};
 use crate::{client::Client, fixture::Fixture};
 
-const FLAGS: &[&str] = &["--reads", "wait"];
-
 const ROWS: &str = "
     INSERT INTO t SELECT id, nullif(id % 3, 2) FROM generate_series(1, 6) id;
     INSERT INTO child (t, u) SELECT id / 2, id FROM generate_series(2, 9) id;
@@ -198,7 +196,7 @@ async fn until_evidence(
 
 #[tokio::test]
 async fn reads_give_the_same_answers_as_directly_and_lose_no_wait() -> Result<()> {
-    let mut s = Service::new(FLAGS).await?;
+    let mut s = Service::new(&[]).await?;
     s.direct.ok(&[ROWS]).await?;
     let (mut local, backend) = local_client(&s).await?;
     let (mut with_evidence, mut waits) = (0, 0);
@@ -256,7 +254,7 @@ async fn reads_give_the_same_answers_as_directly_and_lose_no_wait() -> Result<()
 
 #[tokio::test]
 async fn read_with_evidence_fails_as_directly_behind_a_migration_and_after_it() -> Result<()> {
-    let mut s = Service::new(FLAGS).await?;
+    let mut s = Service::new(&[]).await?;
     let (mut local, backend) = local_client(&s).await?;
     let mut direct = s.database.client().await?;
     let (read, prepared) = ("SELECT \"ä\".* FROM keyless \"ä\"", "SELECT * FROM keyless");
@@ -285,7 +283,7 @@ async fn read_with_evidence_fails_as_directly_behind_a_migration_and_after_it() 
 
 #[tokio::test]
 async fn read_has_evidence_only_while_it_is_cheap_and_harmless() -> Result<()> {
-    let mut s = Service::new(FLAGS).await?;
+    let mut s = Service::new(&[]).await?;
     let tables = "INSERT INTO t SELECT generate_series(1, 2000); INSERT INTO keyless VALUES (1);
         ALTER TABLE keyless ENABLE ROW LEVEL SECURITY, FORCE ROW LEVEL SECURITY;
         CREATE POLICY counted ON keyless USING (nextval('numbers') > 0)";
@@ -318,7 +316,7 @@ async fn read_has_evidence_only_while_it_is_cheap_and_harmless() -> Result<()> {
 
 #[tokio::test]
 async fn read_stays_in_the_implicit_transaction_of_its_pipeline() -> Result<()> {
-    let mut s = Service::new(FLAGS).await?;
+    let mut s = Service::new(&[]).await?;
     s.direct.ok(&[ROWS]).await?;
     let (mut local, backend) = local_client(&s).await?;
     let read = "SELECT n FROM t WHERE id = 6";
@@ -345,7 +343,7 @@ async fn read_stays_in_the_implicit_transaction_of_its_pipeline() -> Result<()> 
 #[tokio::test]
 async fn read_waits_for_a_multixact_that_has_the_number_of_the_rows_creator() -> Result<()> {
     let server = Postgres::start_with("-c max_prepared_transactions=10");
-    let mut s = Service::on(Database::on(&server, "service").await?, FLAGS).await?;
+    let mut s = Service::on(Database::on(&server, "service").await?, &[]).await?;
     let (mut local, backend) = local_client(&s).await?;
     let use_up_multixacts = "DO $$ BEGIN
         PERFORM FROM t WHERE id = 2 FOR KEY SHARE;
@@ -377,7 +375,7 @@ async fn read_waits_for_a_multixact_that_has_the_number_of_the_rows_creator() ->
 /// An UPDATE that has waited for its row leaves the same trace as this FOR UPDATE.
 #[tokio::test]
 async fn read_of_a_row_that_its_own_transaction_has_locked_and_updated_runs_once() -> Result<()> {
-    let mut s = Service::new(FLAGS).await?;
+    let mut s = Service::new(&[]).await?;
     s.direct.ok(&[ROWS]).await?;
     let (mut local, backend) = local_client(&s).await?;
     let scans = "TABLE scans";
@@ -416,7 +414,7 @@ async fn read_waits_with_the_function_of_the_newest_migration_and_without_it() -
             "DO ",
         ),
     ] {
-        let mut s = Service::new(FLAGS).await?;
+        let mut s = Service::new(&[]).await?;
         s.direct.ok(&[ROWS]).await?;
         let writer = s.f.begin().await?;
         let write = "UPDATE t SET n = 7 WHERE id = 1";
@@ -435,7 +433,7 @@ async fn read_waits_with_the_function_of_the_newest_migration_and_without_it() -
 
 #[tokio::test]
 async fn prepared_read_still_waits_after_a_function_has_deallocated_its_probe() -> Result<()> {
-    let mut s = Service::new(FLAGS).await?;
+    let mut s = Service::new(&[]).await?;
     s.direct.ok(&[ROWS]).await?;
     let mut writer = s.proxy.app_in(s.f.begin().await?).await?;
     writer.ok(&["UPDATE t SET n = 7 WHERE id = 1"]).await?;

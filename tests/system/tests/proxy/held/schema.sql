@@ -15,6 +15,8 @@ CREATE FUNCTION enter(who text) RETURNS text RETURN set_config('my.user', who, f
 CREATE FUNCTION enter_locally(who text) RETURNS text RETURN set_config('my.tenant', who, true);
 CREATE FUNCTION set_computed(name text, value text) RETURNS text
     RETURN set_config('computed.' || name, value, false);
+CREATE FUNCTION conflict() RETURNS void LANGUAGE plpgsql
+    AS $$ BEGIN RAISE serialization_failure; END $$;
 CREATE FUNCTION scratch() RETURNS void LANGUAGE plpgsql
     AS $$ BEGIN CREATE TEMP TABLE scratch (id int); END $$;
 

@@ -4,6 +4,8 @@
 //! |---|---|
 //! | `a: SQL` | The client `a` runs it. In the extended protocol, `; ` separates a pipeline's statements |
 //! | `a queries: SQL` | The same, but always in the simple protocol |
+//! | `a tries: SQL` | Runs it in a savepoint, so that its failure spares the global transaction |
+//! | `a gives up` | Rolls back after a conflict, which spares it too |
 //! | `a sends: SQL`, `a waits`, `a reads` | The same in parts, with a check that no answer arrives |
 //! | `a would wait: SQL` | Checks that it waits for a lock, and cancels it |
 //! | `a prepares NAME: SQL`, `a executes NAME: VALUES` | Named statements of the protocol |
@@ -30,7 +32,7 @@ use accede_proto::{Xid, v1::Status};
 use accede_proxy_wire::message::{backend, frontend};
 use anyhow::{Context as _, Result, bail, ensure};
 
-use super::service::{Database, ROLE, Service};
+use super::service::{CONFLICT, Database, ROLE, Service};
 use crate::{client::Client, fixture::Proxy};
 
 /// How long a client must hear nothing to count as waiting. It is longer than the 50 ms after which
@@ -49,6 +51,17 @@ impl Protocol {
             Self::Simple => client.query(sql),
             Self::Extended => client.pipeline(&sql.split("; ").collect::<Vec<_>>()),
         }
+    }
+
+    /// Runs statements in a savepoint of a local transaction of their own, and returns their answer.
+    pub(super) async fn attempt(self, client: &mut Client, sql: &str) -> Result<String> {
+        client.ok(&["BEGIN", "SAVEPOINT attempt"]).await?;
+        let answer = self.queue(client, sql).answer().await?;
+        if answer.ends_with("failed") {
+            client.ok(&["ROLLBACK TO attempt"]).await?;
+        }
+        client.ok(&["COMMIT"]).await?;
+        Ok(answer)
     }
 }
 
@@ -166,6 +179,16 @@ impl<'a> Stage<'a> {
         match action {
             [] => return self.protocol.queue(client, &text).answer().await,
             ["queries"] => return client.run(&text).await,
+            ["tries"] => return self.protocol.attempt(client, &text).await,
+            ["gives", "up"] => {
+                let answer = self.protocol.queue(client, CONFLICT).answer().await?;
+                ensure!(
+                    answer == "error 40001, failed",
+                    "{answer}: {}",
+                    client.error
+                );
+                return self.protocol.queue(client, "ROLLBACK").answer().await;
+            }
             ["reads"] => return client.answer().await,
             ["prepares", name] => {
                 let describe = format!("S{name}\0");

@@ -10,11 +10,14 @@ use anyhow::{Result, ensure};
 
 use crate::{
     client::Client,
-    fixture::{Fixture, Proxy, port_and_database},
+    fixture::{Fixture, MARKED, Proxy, port_and_database},
 };
 
 /// The service's role.
 pub(super) const ROLE: &str = "held_app";
+
+/// After this failure, a local transaction may roll back its writes without losing them.
+pub(super) const CONFLICT: &str = "SELECT conflict()";
 
 /// Tests share a server, so another one may be creating these at the same time.
 const ROLES: &str = "DO $$ BEGIN
@@ -154,6 +157,11 @@ impl Proxy {
     /// Connects with the service's role.
     pub(super) async fn app(&self) -> Result<Client> {
         Client::connect_as(ROLE, self.port, &self.database, "").await
+    }
+
+    /// The same for a client whose writes without an XID are ordinary.
+    pub(super) async fn marked_app(&self) -> Result<Client> {
+        Client::connect_as(ROLE, self.port, &self.database, MARKED).await
     }
 
     pub(super) async fn app_in(&self, xid: Xid) -> Result<Client> {

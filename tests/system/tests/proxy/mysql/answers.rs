@@ -23,7 +23,9 @@ const SCRIPT: &[&[u8]] = &[
     b"SELECT LAST_INSERT_ID()",
     b"UPDATE stock SET count = LAST_INSERT_ID(count + 1) WHERE product = 1",
     b"SELECT LAST_INSERT_ID()",
-    b"UPDATE item SET price = 0 WHERE name = 0",
+    // A failed write would roll the global transaction back, unless it is in a savepoint.
+    b"BEGIN; SAVEPOINT a; UPDATE item SET price = 0 WHERE name = 0",
+    b"ROLLBACK TO a; COMMIT",
     b"REPLACE INTO stock VALUES (3, 7)",
     b"INSERT INTO stock VALUES (1, 1)",
     b"SET sql_select_limit = 1",
@@ -36,7 +38,8 @@ const SCRIPT: &[&[u8]] = &[
     b"DELETE FROM item WHERE name = 'nobody'",
     b"SELECT COUNT(*), @@autocommit FROM part",
     b"COMMIT",
-    b"DELETE FROM item WHERE id = 1; SELECT COUNT(*) FROM part; INSERT INTO part VALUES (5, 77); DELETE FROM stock",
+    b"DELETE FROM item WHERE id = 1; SELECT COUNT(*) FROM part; SAVEPOINT a; INSERT INTO part VALUES (5, 77); DELETE FROM stock",
+    b"ROLLBACK TO a",
     b"SET autocommit = 1",
     b"SET sql_mode = 'ANSI_QUOTES'",
     b"UPDATE \"item\" SET \"name\" = '\"' WHERE \"id\" = 2",
@@ -205,7 +208,7 @@ async fn statement_keeps_its_types_when_the_xid_ends_and_the_latest_one_is_the_c
     let first = client
         .execute(u32::MAX, &[integer(7), integer(1)], true)
         .await?;
-    client.set("").await?;
+    client.set("local").await?;
     let second = client
         .execute(u32::MAX, &[integer(8), integer(2)], false)
         .await?;
@@ -235,7 +238,7 @@ async fn client_that_takes_one_statement_at_a_time_still_does_after_a_branch() -
     let mut client = f.client_in(f.begin().await?).await?;
     client.run(TAKE).await?;
     client.fails("SELECT 1; DELETE FROM stock", 1064).await?;
-    client.set("").await?;
+    client.set("local").await?;
     client.fails("SELECT 1; DELETE FROM stock", 1064).await?;
     assert_eq!(f.count().await?, "99");
     Ok(())

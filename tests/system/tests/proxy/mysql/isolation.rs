@@ -187,6 +187,8 @@ async fn deadlock_in_the_database_fails_the_rest_of_its_transaction() -> Result<
     client.fails(TAKE, 1180).await?;
     client.set("").await?;
     client.fails("COMMIT", 1180).await?;
+    f.roll_back(xid).await?;
+    let xid = f.begin().await?;
     client.set(xid).await?;
     assert_eq!(client.run(TAKE).await?.status, Some(2));
     f.roll_back(xid).await?;
@@ -207,10 +209,12 @@ async fn flags_allow_triggers_merge_columns_and_escrow() -> Result<()> {
         .ok(&[&trigger("rounds", "item"), &trigger("other", "part")])
         .await?;
     let (first, second) = (f.undecided().await?, f.undecided().await?);
-    let mut client = f.client_in(first).await?;
+    let mut client = f.client_in(f.begin().await?).await?;
     client.fails(TAKE, 3819).await?;
+    client.set(f.begin().await?).await?;
     let message = client.fails("UPDATE part SET item = 2", 1235).await?;
     assert!(message.contains("--allow-trigger part:other"), "{message}");
+    client.set(first).await?;
     client
         .run("UPDATE item SET name = 'z', price = 2 WHERE id = 1")
         .await?;
@@ -258,8 +262,10 @@ async fn write_is_refused_only_if_an_earlier_read_could_have_seen_the_undone_tra
 #[tokio::test]
 async fn wait_for_a_turn_survives_the_owners_rollback_and_ends_with_kill_query() -> Result<()> {
     let f = Fixture::new(&[]).await?;
-    for value in ["local".to_owned(), f.begin().await?.to_string()] {
-        let (holder, mut client) = (f.undecided().await?, f.client_in(&value).await?);
+    // The killed write rolls its global transaction back, so the second wait has another.
+    let xids = [f.begin().await?.to_string(), f.begin().await?.to_string()];
+    for [first, second] in [["local"; 2].map(String::from), xids] {
+        let (holder, mut client) = (f.undecided().await?, f.client_in(first).await?);
         client.start(TAKE).await?;
         f.until_queued(holder, 1).await?;
         let kill = format!("KILL QUERY {}", client.connection_id);
@@ -267,6 +273,7 @@ async fn wait_for_a_turn_survives_the_owners_rollback_and_ends_with_kill_query()
         let error = client.finish().await?.error;
         assert_eq!(error.map(|error| error.number), Some(1317));
 
+        client.set(second).await?;
         client.run("BEGIN").await?;
         client.start(LOCK).await?;
         f.until_queued(holder, 1).await?;

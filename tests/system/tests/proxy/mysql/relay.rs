@@ -23,6 +23,7 @@ async fn packets_of_several_frames_and_local_files_pass() -> Result<()> {
     fill(&url).await?;
     let proxy = processes.proxy_to(&url, &[]).await?;
     let mut client = Client::connect(proxy.port, &proxy.database, LOCAL_FILES).await?;
+    client.set("local").await?;
     // The first fills its frame exactly, and so does the row of the second.
     for length in [FULL_FRAME - 12, FULL_FRAME - 4, FULL_FRAME + 9] {
         let text = "x".repeat(length);
@@ -121,6 +122,7 @@ async fn long_data_is_limited_for_the_whole_session() -> Result<()> {
             .error
             .is_some_and(|error| error.message.contains("long data"))
     );
+    client.set(f.begin().await?).await?;
     client.run(TAKE).await?;
     Ok(())
 }
@@ -171,10 +173,7 @@ async fn stopping_proxy_closes_idle_clients_and_lets_a_branch_commit() -> Result
     let is_about_load = |line: &str| line.contains("sqlx::") && line.contains("threshold");
     let log = f.proxy.process.output();
     let mut warnings = log.lines().filter(|line| line.contains("WARN"));
-    assert!(
-        warnings.all(|line| is_about_load(line) || line.contains("without ACCEDE_SAFETY")),
-        "{log}"
-    );
+    assert!(warnings.all(is_about_load), "{log}");
     Ok(())
 }
 

@@ -57,6 +57,7 @@ async fn temporary_table_is_not_taken_for_the_table_that_it_hides() -> Result<()
     assert!(message.contains("temporary table `stock`"), "{message}");
     client.set("").await?;
     client.run("DROP TEMPORARY TABLE stock").await?;
+    let xid = f.begin().await?;
     client.set(xid).await?;
     client.run(TAKE).await?;
     assert_eq!(f.count().await?, "99");
@@ -64,7 +65,7 @@ async fn temporary_table_is_not_taken_for_the_table_that_it_hides() -> Result<()
         .await?
         .run(&format!("CREATE PROCEDURE hide() {create}"))
         .await?;
-    client.set("").await?;
+    client.set("local").await?;
     client.run("CALL hide()").await?;
     client.set(xid).await?;
     client.fails(TAKE, 1235).await?;
@@ -128,10 +129,12 @@ async fn setting_that_a_function_changes_between_branches_is_noticed() -> Result
 #[tokio::test]
 async fn row_count_is_refused_rather_than_wrong() -> Result<()> {
     let f = Fixture::new(&[]).await?;
-    let mut client = f.client_in(f.begin().await?).await?;
+    let xid = f.begin().await?;
+    let mut client = f.client_in(xid).await?;
     client.run(TAKE).await?;
     client.fails("SELECT ROW_COUNT()", 1235).await?;
-    client.set("").await?;
+    f.commit(xid).await?;
+    client.set("local").await?;
     client.run(TAKE).await?;
     assert_eq!(client.value("SELECT ROW_COUNT()").await?, "1");
     Ok(())
@@ -142,17 +145,18 @@ async fn guards_of_the_session_apply_to_rewritten_statements() -> Result<()> {
     let f = Fixture::new(&[]).await?;
     let mut client = f.client_in(f.begin().await?).await?;
     client
-        .ok(&["SET sql_safe_updates = 1", "BEGIN", TAKE])
+        .ok(&["SET sql_safe_updates = 1", "BEGIN", TAKE, "SAVEPOINT a"])
         .await?;
     client
         .fails("UPDATE stock SET count = 0 WHERE 1 = 1", 1175)
         .await?;
+    client.run("ROLLBACK TO a").await?;
     let limit: usize = client.value("SELECT @@max_allowed_packet").await?.parse()?;
     let blob = vec![0xff; limit / 2];
     let insert = [b"INSERT INTO item (data) VALUES ('", &blob[..], b"')"].concat();
     let refused = client.query(insert).await?.error;
     assert_eq!(refused.map(|error| error.number), Some(1235));
-    client.run("COMMIT").await?;
+    client.ok(&["ROLLBACK TO a", "COMMIT"]).await?;
     assert_eq!(f.count().await?, "99");
     Ok(())
 }

@@ -19,10 +19,10 @@ async fn workers_claim_the_next_decided_row_with_and_without_an_xid() -> Result<
             let answer = worker.execute(prepared, &[integer(1)], with_types).await?;
             assert_eq!(answer.rows, [[0, 0, product, 0, 0, 0]]);
         }
-        worker.run("BEGIN").await?;
+        worker.ok(&["BEGIN", "SAVEPOINT a"]).await?;
         assert_eq!(worker.value(NEXT).await?, product.to_string());
         assert_eq!(worker.run(&claim).await?.counts, [[1, 0]]);
-        worker.run("ROLLBACK").await?;
+        worker.ok(&["ROLLBACK TO a", "COMMIT"]).await?;
         assert_eq!(worker.run(&claim).await?.counts, [[1, 0]]);
     }
     let mut worker = f.client_in("local").await?;

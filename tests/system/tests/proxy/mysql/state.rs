@@ -25,7 +25,6 @@ async fn state_follows_the_local_transaction() -> Result<()> {
         (TAKE, "written"),
         ("COMMIT AND CHAIN", "read"),
         ("SET accede.xid = ''", "read"),
-        (TAKE, "written"),
         ("ROLLBACK", "idle"),
     ] {
         client.ok(&[sql]).await?;

@@ -4,7 +4,11 @@ use accede_proto::v1::Status;
 use accede_proxy_wire::mysql::command;
 use anyhow::Result;
 
-use super::{Fixture, TAKE, client::MULTI_STATEMENTS};
+use super::{
+    Fixture, TAKE,
+    client::{Client, MULTI_STATEMENTS},
+};
+use crate::losses::Verdict;
 
 #[tokio::test]
 async fn every_way_to_commit_writes_an_undo_record() -> Result<()> {
@@ -12,11 +16,11 @@ async fn every_way_to_commit_writes_an_undo_record() -> Result<()> {
     let scripts: [&[&str]; 7] = [
         &[TAKE],
         &["BEGIN", TAKE, "COMMIT WORK"],
-        &["BEGIN", TAKE, "START TRANSACTION", TAKE, "ROLLBACK"],
-        &["BEGIN", TAKE, "COMMIT AND CHAIN", TAKE, "ROLLBACK"],
+        &["BEGIN", TAKE, "START TRANSACTION", "ROLLBACK"],
+        &["BEGIN", TAKE, "COMMIT AND CHAIN", "ROLLBACK"],
         &["SET autocommit = 0", TAKE, "SET @@session.autocommit = ON"],
         &["BEGIN", TAKE, "SET autocommit = 0", "SET autocommit = 1"],
-        &[&format!("BEGIN; {TAKE}; COMMIT; BEGIN; {TAKE}; ROLLBACK")],
+        &[&format!("BEGIN; {TAKE}; COMMIT; BEGIN; ROLLBACK")],
     ];
     for script in scripts {
         let (xid, mut client) = (f.begin().await?, f.client_with(MULTI_STATEMENTS).await?);
@@ -101,31 +105,37 @@ async fn whatever_would_commit_implicitly_or_write_unseen_is_refused() -> Result
 #[tokio::test]
 async fn xid_outlasts_a_reset_and_a_change_of_user_which_roll_the_branch_back() -> Result<()> {
     let f = Fixture::new(&[]).await?;
-    let xid = f.begin().await?;
-    let mut client = f.client_in(xid).await?;
-    client.ok(&["BEGIN", TAKE]).await?;
-    assert_eq!(
-        client.command(&[command::RESET_CONNECTION]).await?.status,
-        Some(2)
-    );
-    client.ok(&[TAKE, "BEGIN", TAKE]).await?;
     let change = format!(
         "\x11root\0\0{}\0\x2d\0mysql_native_password\0",
         f.proxy.database
     );
-    client.send(change.as_bytes()).await?;
-    client.finish_login().await?;
-    client.run(TAKE).await?;
-    assert_eq!(f.count().await?, "98");
-    f.roll_back(xid).await?;
-    assert_eq!(f.count().await?, "100");
+    for is_reset in [true, false] {
+        let xid = f.begin().await?;
+        let mut client = f.client_in(xid).await?;
+        let start_over = async |client: &mut Client| {
+            if is_reset {
+                let status = client.command(&[command::RESET_CONNECTION]).await?.status;
+                assert_eq!(status, Some(2));
+            } else {
+                client.send(change.as_bytes()).await?;
+                client.finish_login().await?;
+            }
+            anyhow::Ok(())
+        };
+        start_over(&mut client).await?;
+        client.ok(&[TAKE, "BEGIN", TAKE]).await?;
+        assert_eq!(f.count().await?, "99");
+        start_over(&mut client).await?;
+        Verdict::RollsBack.check(&f, xid).await?;
+        assert_eq!(f.count().await?, "100");
+    }
     Ok(())
 }
 
 #[tokio::test]
 async fn transaction_changes_its_xid_until_it_writes_and_keeps_its_savepoints() -> Result<()> {
     let f = Fixture::new(&[]).await?;
-    let (xid, mut client) = (f.begin().await?, f.client_in("").await?);
+    let (xid, mut client) = (f.begin().await?, f.client_in("local").await?);
     client.ok(&["BEGIN", TAKE]).await?;
     client
         .fails(&format!("SET accede.xid = '{xid}'"), 1235)
@@ -164,7 +174,13 @@ async fn savepoint_before_any_table_is_used_survives_without_autocommit() -> Res
         client.ok(&["SET autocommit = 0", "SAVEPOINT a"]).await?;
         client.fails("UPDATE item SET name = nothing", 1054).await?;
         let delete = "DELETE FROM item ORDER BY id LIMIT 1";
-        let script = ["DELETE FROM item", "ROLLBACK TO a", delete, "COMMIT"];
+        let script = [
+            "ROLLBACK TO a",
+            "DELETE FROM item",
+            "ROLLBACK TO a",
+            delete,
+            "COMMIT",
+        ];
         client.ok(&script).await?;
         assert_eq!(client.value("SELECT COUNT(*) FROM item").await?, left);
         client.run("COMMIT").await?;
@@ -211,7 +227,12 @@ async fn session_with_unsuitable_settings_is_refused_until_it_corrects_them() ->
         client.run(wrong).await?;
         let message = client.fails(TAKE, 1235).await?;
         assert!(message.contains(named), "{message}");
-        client.ok(&[right, TAKE]).await?;
+        client.run(right).await?;
+        let xid = f.begin().await?;
+        client.set(xid).await?;
+        client.run(TAKE).await?;
+        f.commit(xid).await?;
+        client.set(f.begin().await?).await?;
     }
     assert_eq!(f.count().await?, "95");
     Ok(())
@@ -250,9 +271,10 @@ async fn statement_above_the_limits_takes_the_rest_of_its_transaction_with_it() 
     assert_eq!(client.value("SHOW accede.state").await?, "failed");
     client.fails(TAKE, 1180).await?;
     client.fails("COMMIT", 1180).await?;
-    crate::losses::Verdict::RollsBack.check(&f, xid).await?;
+    Verdict::RollsBack.check(&f, xid).await?;
     client.set(f.begin().await?).await?;
     client.fails("DELETE FROM many", 1235).await?;
+    client.set(f.begin().await?).await?;
     client.run(TAKE).await?;
     assert_eq!(f.count().await?, "99");
     Ok(())
@@ -266,6 +288,8 @@ async fn message_is_deleted_unsent_if_its_transaction_rolls_back() -> Result<()>
     client
         .run("INSERT INTO accede_outbox (topic, body) VALUES ('a', 'b'), ('a', CONCAT('c', ')'))")
         .await?;
+    // The refusals roll their transaction back.
+    client.set(f.begin().await?).await?;
     client
         .fails(
             "INSERT INTO accede_outbox (topic, body, xid) VALUES ('a', 'b', NULL)",
@@ -291,29 +315,39 @@ async fn message_is_deleted_unsent_if_its_transaction_rolls_back() -> Result<()>
 }
 
 #[tokio::test]
-async fn required_transaction_refuses_writes_without_an_xid() -> Result<()> {
-    let f = Fixture::new(&["--require-transaction"]).await?;
+async fn writes_without_an_xid_are_refused() -> Result<()> {
+    let f = Fixture::new(&[]).await?;
     let mut client = f.client_with(MULTI_STATEMENTS).await?;
     client
         .ok(&[
             "/*!40101 SET NAMES utf8mb4 */;",
             "SELECT 1; SELECT 2",
-            "CREATE TABLE t (a int)",
+            "CREATE TABLE t (a int, b int, KEY (b))",
+            "ALTER TABLE t DROP INDEX b, ALTER b DROP DEFAULT",
+            "CREATE TEMPORARY TABLE fresh AS SELECT 1; DROP TEMPORARY TABLE fresh",
         ])
         .await?;
-    for sql in [
-        TAKE,
-        "SELECT 1; DELETE FROM part",
-        "/*!40101 DELETE FROM part */",
-        "TRUNCATE part",
-        "IF 1 THEN DELETE FROM part; END IF",
+    let drop_database = format!("DROP DATABASE {}", f.proxy.database);
+    for (sql, table) in [
+        (TAKE, "stock"),
+        ("SELECT 1; DELETE FROM part", "part"),
+        ("/*!40101 DELETE FROM part */", ""),
+        ("TRUNCATE part", "part"),
+        ("IF 1 THEN DELETE FROM part; END IF", ""),
+        ("DROP TABLE IF EXISTS part", "part"),
+        ("/*!50001 DROP TABLE part */", ""),
+        ("CREATE OR REPLACE TABLE part (id int)", "part"),
+        (
+            "ALTER TABLE stock ADD a int, ADD b int, ADD c int, DROP count",
+            "stock",
+        ),
+        ("ALTER TABLE stock TRUNCATE PARTITION ALL", "stock"),
+        (&drop_database, ""),
     ] {
-        assert!(
-            client
-                .fails(sql, 1235)
-                .await?
-                .contains("--require-transaction")
-        );
+        let error = client.fails(sql, 1235).await?;
+        for part in [table, "has no XID", "USER~local"] {
+            assert!(error.contains(part), "{sql}: {error}");
+        }
     }
     let prepared = client.prepare(TAKE).await?;
     assert_eq!(
@@ -326,7 +360,7 @@ async fn required_transaction_refuses_writes_without_an_xid() -> Result<()> {
     );
     client.set("local").await?;
     client
-        .ok(&[TAKE, "INSERT INTO t VALUES (1)", "DROP TABLE t"])
+        .ok(&[TAKE, "INSERT INTO t VALUES (1, 1)", "DROP TABLE t"])
         .await?;
     assert_eq!(f.count().await?, "99");
     Ok(())

@@ -58,18 +58,19 @@ async fn check_agrees_with_proxy(fixture: &Fixture, url: &str, flags: &[&str]) -
         let listed = listed.with_context(|| format!("{table}: {printed}"))?;
         let reset = format!("TRUNCATE {table}; INSERT INTO {table} VALUES (1), (2)");
         run(fixture, &reset).await?;
-        let xid = fixture.begin().await?;
-        let mut client = proxy.client_in(xid).await?;
+        let mut client = proxy.client().await?;
         for (statement, sql) in [
             ("insert", format!("INSERT INTO {table} VALUES (3)")),
             ("update", format!("UPDATE {table} SET n = 1 WHERE id = 1")),
             ("delete", format!("DELETE FROM {table} WHERE id = 2")),
         ] {
+            let xid = fixture.begin().await?;
+            client.set(xid).await?;
             let is_refused = client.run(&sql).await?.contains("error");
             ensure!(is_refused != listed[statement].is_null(), "{sql}: {listed}");
             refused += usize::from(is_refused);
+            fixture.roll_back(xid).await?;
         }
-        fixture.roll_back(xid).await?;
     }
     Ok(refused)
 }

@@ -29,9 +29,10 @@ async fn tables_named_like_accedes_are_refused_until_captured_and_then_undone() 
     let fixture = prepared().await?;
     run(&fixture, LOOKALIKES).await?;
     let (proxy, xid) = (fixture.proxy(&[]).await?, fixture.begin().await?);
-    let mut client = proxy.client_in(xid).await?;
+    let mut client = proxy.client().await?;
     let inserts = ROWS.map(|(table, row)| format!("INSERT INTO {table} VALUES ({row})"));
     for insert in &inserts {
+        client.set(fixture.begin().await?).await?;
         let answer = client.run(insert).await?;
         let lacks_capture = client.error.contains("not installed on this table");
         ensure!(
@@ -45,6 +46,7 @@ async fn tables_named_like_accedes_are_refused_until_captured_and_then_undone() 
 
     succeeds(&["capture", &fixture.url])?;
     succeeds(&["check", &fixture.url, "--proxy"])?;
+    client.set(xid).await?;
     client.ok(&["SET search_path = app, public"]).await?;
     client.ok(&inserts.each_ref().map(String::as_str)).await?;
     fixture.roll_back(xid).await?;
@@ -70,7 +72,8 @@ async fn a_trigger_named_like_accedes_is_not_counted_replaced_or_dropped() -> Re
     ensure!(client.run(TAKE).await?.contains("0A000"));
 
     succeeds(&["capture", url])?;
-    client.ok(&[TAKE]).await?;
+    let xid = fixture.begin().await?;
+    proxy.client_in(xid).await?.ok(&[TAKE]).await?;
     fixture.roll_back(xid).await?;
     ensure!(fixture.count().await? == 100);
 

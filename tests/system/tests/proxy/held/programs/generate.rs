@@ -161,6 +161,32 @@ impl Request {
         }
     }
 
+    fn statements(&self) -> &[String] {
+        match self {
+            Self::Query(all) | Self::Pipeline(all) => all,
+            Self::Parse(_, sql) => std::slice::from_ref(sql),
+            Self::Execute(_) | Self::Close(_) | Self::Finish(_) => &[],
+        }
+    }
+
+    /// Whether the proxy may take the request for a write.
+    pub(super) fn may_write(&self) -> bool {
+        let words = ["INSERT", "UPDATE", "DELETE", "CREATE", "DROP", "put("];
+        let writes = |sql: &String| words.iter().any(|word| sql.contains(word));
+        matches!(self, Self::Execute(_)) || self.statements().iter().any(writes)
+    }
+
+    pub(super) fn is_several(&self) -> bool {
+        self.statements().len() > 1
+    }
+
+    /// Whether the request has a rollback to a savepoint, and no other.
+    pub(super) fn only_leaves_savepoints(&self) -> bool {
+        let all = self.statements().iter();
+        let mut rollbacks = all.filter(|sql| sql.starts_with("ROLLBACK")).peekable();
+        rollbacks.peek().is_some() && rollbacks.all(|sql| sql.starts_with("ROLLBACK TO"))
+    }
+
     /// Whether a local transaction can still step aside after this request.
     pub(super) fn only_reads(&self) -> bool {
         let starts = ["BEGIN", "START", "SAVEPOINT", "SET LOCAL", "SELECT concat"];
