@@ -195,6 +195,32 @@ const PROGRAMS = {
     assert.equal(await idle("write"), "refused");
   },
 
+  async "an ordinary request lends no mark to code of its transaction that has lost the XID"() {
+    const write = newWriter();
+    const respond = (response) => async () => response.end(await write());
+    const inTransaction = (response, start) =>
+      accede().transaction("test", () => (start(), once(response, "close")));
+    const app = require("express")().use(accede().middleware());
+    app.post("/next", (_, response, next) => inTransaction(response, () => withoutContext(next)));
+    app.post("/next", (_, response) => respond(response)());
+    app.post("/event", (request, response) =>
+      inTransaction(response, () => request.resume().on("end", respond(response))),
+    );
+    const url = await serve(app);
+    for (const path of ["next", "event"]) assert.equal(await post(`${url}/${path}`, {}, "tea"), "refused");
+  },
+
+  async "a request's events have the XID that earlier middleware has added"() {
+    const app = require("express")().use((request, _, next) => {
+      request.headers["x-accede-xid"] = XID;
+      next();
+    });
+    app.use(accede().middleware(), (request, response) => {
+      request.resume().on("end", () => response.end(accede().currentXid()));
+    });
+    assert.equal(await post(await serve(app), {}, "tea"), XID);
+  },
+
   async "what a framework runs for an ordinary request can write"() {
     const write = newWriter();
     await haveXid();

@@ -195,16 +195,20 @@ def test_fastapis_handler_for_all_exceptions(is_async, has_xid, write):
 
 
 def test_fastapis_lifespan_and_websockets_but_not_the_tasks_of_its_startup(write):
-    async def consume(name):
-        await serving.wait()
+    async def consume(name, event=None):
+        await (event or serving).wait()
         write(name)
 
     @asynccontextmanager
     async def lifespan(app):
         write("startup")
         tasks.append(asyncio.gather(consume("task"), accede.job(consume)("job")))
+        stopping = asyncio.Event()
+        late = asyncio.create_task(consume("task at the shutdown", stopping))
         yield
         write("shutdown")
+        stopping.set()
+        await late
 
     app, serving, tasks = FastAPI(lifespan=lifespan), asyncio.Event(), []
     app.add_middleware(accede.asgi.XidMiddleware)
@@ -221,7 +225,7 @@ def test_fastapis_lifespan_and_websockets_but_not_the_tasks_of_its_startup(write
         for name, headers in {"socket": {}, "lost": {"x-accede-context": "none"}}.items():
             with client.websocket_connect(f"/{name}", headers=headers):
                 pass
-    assert write.tried - write.kept == {"task", "lost"}
+    assert write.tried - write.kept == {"task", "lost", "task at the shutdown"}
     assert write.kept == {"startup", "job", "socket", "shutdown"}
 
 

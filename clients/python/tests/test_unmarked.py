@@ -49,6 +49,18 @@ def test_a_worker_learns_of_its_parents_xid_but_not_of_its_siblings(method):
     run_script("workers.py", method)
 
 
+def test_a_worker_of_billiard_inherits_no_mark():
+    run_script("billiard_pool.py")
+
+
+def test_a_command_of_flask_needs_no_mark_after_a_transaction():
+    run_script("flask_commands.py")
+
+
+def test_djangos_earlier_middleware_cannot_write_for_a_transactions_first_request():
+    run_script("first_request.py")
+
+
 def test_alembic_migrates_through_the_proxy_without_a_coordinator(tmp_path):
     urls = [url.replace("postgres:", "postgresql+psycopg:") for url in (PROXY_URL, HELD_URL)]
     urls.append(MYSQL_URL.replace("mysql:", "mysql+pymysql:"))

@@ -4,7 +4,15 @@
 import { channel, subscribe, unsubscribe } from "node:diagnostics_channel";
 import type { IncomingMessage, Server, ServerResponse } from "node:http";
 
-import { bound, type OrdinaryRequest, runIn, UNMARKED } from "../context/current.js";
+import {
+  type Context,
+  currentLock,
+  type OrdinaryRequest,
+  presumed,
+  runIn,
+  runUnder,
+  UNMARKED,
+} from "../context/current.js";
 import { wrap } from "../context/hook.js";
 import { processState } from "../context/process-state.js";
 import { isCallback, isSafeMethod } from "./headers.js";
@@ -20,10 +28,15 @@ interface Arrivals {
   isLocalByDefault?: boolean;
   readonly servers: WeakSet<Server>;
   readonly contexts: WeakMap<IncomingMessage, OrdinaryRequest>;
+  readonly eventContexts: WeakMap<IncomingMessage, Context>;
 }
 
 const shared = globalThis as { [ARRIVALS]?: Arrivals };
-const arrivals = (shared[ARRIVALS] ??= { servers: new WeakSet(), contexts: new WeakMap() });
+const arrivals = (shared[ARRIVALS] ??= {
+  servers: new WeakSet(),
+  contexts: new WeakMap(),
+  eventContexts: new WeakMap(),
+});
 
 const starts = channel(STARTS) as { [SUBSCRIBER]?: typeof hookServer };
 subscribe(STARTS, hookServer);
@@ -48,6 +61,29 @@ export function ordinaryContextOf(
     context.reads = "wait";
   });
   return context;
+}
+
+/**
+ * Events come from the socket, whose context is not this request's. Body and upload parsers call
+ * the next handler from such an event. The context that was given last counts.
+ */
+export function bindEvents(
+  request: IncomingMessage,
+  response: ServerResponse,
+  context: Context,
+): void {
+  const contexts = arrivals.eventContexts;
+  const isBound = contexts.has(request);
+  contexts.set(request, context);
+  if (isBound) return;
+  const lock = currentLock();
+  const emitIn = (given: Context, emit: () => unknown): unknown =>
+    runUnder(lock, () => runIn(given, emit));
+  wrap(request, "emit", (_, args, emit) =>
+    emitIn(presumed(contexts.get(request)), () => emit(...args)),
+  );
+  // An access log may write at the end of a response that a transaction has sent.
+  wrap(response, "emit", (_, args, emit) => emitIn(contexts.get(request), () => emit(...args)));
 }
 
 /** Until the request has ended, code without a context may be its handler's, and cannot write. */
@@ -84,7 +120,6 @@ function arrive(request: IncomingMessage, response: ServerResponse, handle: () =
   // Strict middleware lets a callback pass, and must be the one to give it its context.
   if (!arrivals.isLocalByDefault || isCallback(request.headers)) return handle();
   const context = ordinaryContextOf(request, response);
-  request.emit = bound(context, request.emit.bind(request));
-  response.emit = bound(context, response.emit.bind(response));
+  bindEvents(request, response, context);
   return runIn(context, handle);
 }

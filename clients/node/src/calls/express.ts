@@ -1,6 +1,13 @@
 import type { IncomingMessage, ServerResponse } from "node:http";
 
-import { type Context, currentContext, currentScope, isOrdinary, runIn } from "../context/current.js";
+import {
+  type Context,
+  currentContext,
+  currentScope,
+  isOrdinary,
+  presumed,
+  runIn,
+} from "../context/current.js";
 import { once, wrap } from "../context/hook.js";
 
 interface Router {
@@ -51,5 +58,5 @@ export function watchExpressHandlers(
 
 /** Middleware may call `next` from a callback that has no context, as that of a session store. */
 function restoring(context: Context, next: Method): Method {
-  return (...args) => runIn(currentContext() ?? context, () => next(...args));
+  return (...args) => runIn(currentContext() ?? presumed(context), () => next(...args));
 }

@@ -62,5 +62,6 @@ export function isFromTransaction(headers: IncomingHttpHeaders): boolean {
 }
 
 export function newOrdinaryRequest(isSafe: boolean): OrdinaryRequest {
-  return { ordinaryWork: new PendingWork(() => undefined), reads: isSafe ? "nowait" : "wait" };
+  const ordinaryWork = new PendingWork(() => undefined);
+  return { ordinaryWork, reads: isSafe ? "nowait" : "wait", transactions: 0 };
 }

@@ -2,7 +2,7 @@ import type { IncomingMessage, ServerResponse } from "node:http";
 
 import { bound, isOrdinary, isOutside } from "../context/current.js";
 import { messageOf } from "../context/errors.js";
-import { noteMiddleware, ordinaryContextOf, suspect } from "./arrival.js";
+import { bindEvents, noteMiddleware, ordinaryContextOf, suspect } from "./arrival.js";
 import { BufferedResponse } from "./buffered-response.js";
 import { watchExpressHandlers } from "./express.js";
 import { CALL_HEADER, isSafeMethod, onwardCallId } from "./headers.js";
@@ -63,10 +63,7 @@ export function middleware(options: MiddlewareOptions = {}): Middleware {
       if (!isSafe) starting = joined.start(joined.name);
     }
     watchExpressHandlers(request, reportError, track);
-    // Events come from the socket, whose context is not this request's. Body and upload parsers
-    // call the next handler from such an event.
-    request.emit = bound(context, request.emit.bind(request));
-    response.emit = bound(context, response.emit.bind(response));
+    bindEvents(request, response, context);
     const proceed = bound(context, () => void watchHandler(response, next));
     if (!starting) proceed();
     void starting?.then((mayRun) => {

@@ -8,6 +8,8 @@ export interface OrdinaryRequest {
   readonly ordinaryWork: PendingWork;
   /** For a method such as GET, this is `nowait` until the request is over. */
   reads: Reads;
+  /** How many global transactions that it has begun are running. */
+  transactions: number;
 }
 
 /** Work outside any global transaction, other than an ordinary request. */
@@ -121,6 +123,14 @@ export function isOrdinary(context: Context): context is OrdinaryRequest {
   return typeof context === "object" && "ordinaryWork" in context;
 }
 
+/**
+ * For code whose own context was lost, and which is known only by its request. While an ordinary
+ * request runs a transaction, such code may be part of that.
+ */
+export function presumed(context: Context): Context {
+  return isOrdinary(context) && context.transactions > 0 ? UNMARKED : context;
+}
+
 export function isOutside(context: Context): context is Outside {
   return typeof context === "object" && "place" in context;
 }
@@ -182,7 +192,7 @@ export function localBeforeDecision<T>(work: () => T): Promise<Awaited<T>> {
   return awaitIn({ place: "local", enclosing }, work);
 }
 
-/** Runs `work` as if it had lost its XID, so the proxy refuses its writes. */
+/** Runs `work` without a context, so its writes are refused once the process has had an XID. */
 export function withoutXid<T>(work: () => T): Promise<Awaited<T>> {
   return awaitIn({ place: "suspended", enclosing: enclosingTransaction() }, work);
 }

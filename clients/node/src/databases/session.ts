@@ -368,7 +368,8 @@ export async function sessionBehind(run: (sql: string) => unknown): Promise<Sess
 export function currentSetting(hasOwnDefault: boolean): string {
   const place = currentPlace();
   if (typeof place === "object") return place.isFinished ? "closed" : place.xid;
-  if (place === undefined) return hasOwnDefault || processState.mayHaveLostXid ? "" : IMPLIED;
+  if (place === undefined || place === "suspended")
+    return hasOwnDefault || processState.mayHaveLostXid ? "" : IMPLIED;
   if (place === "implied") return IMPLIED;
   return place === "local" ? place : "";
 }

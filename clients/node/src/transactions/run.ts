@@ -8,6 +8,7 @@ import {
   currentContext,
   currentScope,
   currentWork,
+  isOrdinary,
 } from "../context/current.js";
 import { messageOf, OutcomeUnknownError, RolledBackError, warn } from "../context/errors.js";
 import { chainOf, failedInEnclosing, isConflict } from "../context/failures.js";
@@ -90,6 +91,10 @@ export async function runTransaction<T>(
     scope.enclosingWork = currentWork();
     const first = await key?.claim(calls, scope.xid);
     if (first) return first.result as Awaited<T>;
+    if (isOrdinary(context)) {
+      context.transactions++;
+      scope.onEnd(() => void context.transactions--);
+    }
     try {
       return await runAndDecide(calls, scope, run, { undoWaitMs, signal, key });
     } catch (error) {

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import importlib.util
 import sys
 from collections.abc import Callable
 from importlib.machinery import ModuleSpec
@@ -39,14 +38,14 @@ def _run(hook: Callable[[Any], None], module: ModuleType) -> None:
 class _Finder:
     """Lets the other finders find a module, and only replaces its loader."""
 
-    def find_spec(self, name: str, path: object = None, target: object = None) -> ModuleSpec | None:
-        # Removed meanwhile, because the search comes here again.
-        if not (hook := _waiting.pop(name, None)):
+    def find_spec(self, name: str, path: Any = None, target: Any = None) -> ModuleSpec | None:
+        if not (hook := _waiting.get(name)):
             return None
-        try:
-            spec: Any = importlib.util.find_spec(name)
-        finally:
-            _waiting[name] = hook
+        # Not `importlib.util.find_spec`, which may wait for another thread's import of the parent
+        # while this one holds the import lock.
+        later = sys.meta_path[sys.meta_path.index(self) + 1 :]
+        specs = (it.find_spec(name, path, target) for it in later if hasattr(it, "find_spec"))
+        spec: Any = next(filter(None, specs), None)
         if not (spec and hasattr(spec.loader, "exec_module")):
             return None
         spec.loader = _Loader(spec.loader, hook)

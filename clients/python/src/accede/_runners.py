@@ -9,13 +9,14 @@ import functools
 import inspect
 from typing import Any
 
-from ._context.scope import OUTSIDE, current_scope, entered
+from ._context.scope import OUTSIDE, entered
 from ._context.unmarked import note_worker
 from ._imports import when_imported
 from ._transactions.blocks import as_job, job, local_functions
 
 
 @when_imported("multiprocessing.process")
+@when_imported("billiard.process")
 def _hook_processes(module: Any) -> None:
     plain_start = module.BaseProcess.start
 
@@ -24,8 +25,7 @@ def _hook_processes(module: Any) -> None:
         note_worker(worker)
         # A pool forks in whichever call needs a worker first, whose context the worker would keep
         # for the work of all other callers.
-        scope = current_scope()
-        with entered(scope if scope.is_local and not scope.is_implied else OUTSIDE):
+        with entered(OUTSIDE):
             plain_start(worker)
 
     module.BaseProcess.start = start
@@ -51,12 +51,27 @@ def _hook_django_tests(module: Any) -> None:
 
 @when_imported("flask.cli")
 def _hook_flask_commands(module: Any) -> None:
-    module.AppGroup.main = as_job(module.AppGroup.main)
+    """Not `main`, which is already running when `flask` imports the application."""
+    plain_invoke = module.click.Command.invoke
+
+    @functools.wraps(plain_invoke)
+    def invoke(command: Any, context: Any) -> Any:
+        is_flask_command = context.find_object(module.ScriptInfo) is not None
+        return (as_job(plain_invoke) if is_flask_command else plain_invoke)(command, context)
+
+    module.click.Command.invoke = invoke
 
 
 @when_imported("celery.worker.worker")
 def _hook_celery_main_thread(module: Any) -> None:
     module.WorkController.start = as_job(module.WorkController.start)
+
+
+@when_imported("celery.concurrency.prefork")
+def _hook_celery_processes(module: Any) -> None:
+    """These send the signals for the start and the end of a worker's process."""
+    module.process_initializer = as_job(module.process_initializer)
+    module.process_destructor = as_job(module.process_destructor)
 
 
 @when_imported("celery.beat")

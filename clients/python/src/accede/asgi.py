@@ -5,6 +5,7 @@ from __future__ import annotations
 import functools
 from collections import deque
 from collections.abc import Awaitable, Callable, Mapping
+from contextlib import ExitStack
 from typing import Any
 
 from ._calls.headers import (
@@ -100,19 +101,26 @@ class XidMiddleware:
 
     async def _run_lifespan(self, request: Mapping[str, Any], receive: Any, send: _Send) -> None:
         """A task from the startup loses the mark, because it may go on to work for transactions."""
-        own, has_started = Scope(is_local=True, is_implied=True, is_lifespan=True), False
+        startup, shutdown = (
+            Scope(is_local=True, is_implied=True, is_lifespan=True) for _ in range(2)
+        )
+        has_started = False
 
         async def receive_unmarked() -> Any:
             nonlocal has_started
-            if has_started:
-                note_serving()
-                own.successor = OUTSIDE
+            if not has_started:
+                has_started = True
+                return await receive()
+            note_serving()
+            startup.successor = OUTSIDE
             try:
                 return await receive()
             finally:
-                own.successor, has_started = None, True
+                # Only the task that receives the shutdown gets a mark again.
+                scopes.enter_context(entered(shutdown))
 
-        with entered(own):
+        with ExitStack() as scopes:
+            scopes.enter_context(entered(startup))
             await self._app(request, receive_unmarked, send)
 
 

@@ -125,7 +125,8 @@ class Scope:
     @property
     def is_ordinary(self) -> bool:
         """Whether its code runs as in `local` now."""
-        return self.is_local or (self is OUTSIDE and not may_have_lost_xid())
+        is_unmarked = self is OUTSIDE or self.is_suspended
+        return self.is_local or (is_unmarked and not may_have_lost_xid())
 
     @property
     def live_xid(self) -> str | None:

@@ -88,13 +88,14 @@ def warn_of_write() -> None:
 
 
 def _markers_of_ancestors() -> list[Path | None]:
-    processes = sys.modules.get("multiprocessing.process")
-    # Another thread may be importing that module.
-    if not (parent := getattr(processes, "_parent_process", None)):
-        return []
-    # Without this attribute, the parent had not imported this package when the worker started.
-    given = getattr(sys.modules["multiprocessing"].current_process(), "_accede_markers", None)
-    return given or [_marker(parent.pid)]
+    # Billiard is Celery's fork of `multiprocessing`. Another thread may be importing either.
+    standard, billiard = (sys.modules.get(f"{it}.process") for it in ("multiprocessing", "billiard"))
+    workers = (getattr(it, "_current_process", None) for it in (standard, billiard))
+    markers = [marker for it in workers for marker in getattr(it, "_accede_markers", ())]
+    if not markers and (parent := getattr(standard, "_parent_process", None)):
+        # The parent had not imported this package when the worker started.
+        return [_marker(parent.pid)]
+    return markers
 
 
 def _tell_workers() -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import functools
+from contextlib import AbstractContextManager, nullcontext
 from typing import Any
 
 from django.conf import settings
@@ -11,6 +12,7 @@ from django.core.handlers import base
 from django.core.management import BaseCommand
 
 from .._calls.headers import is_ordinary
+from .._context.scope import Scope, current_scope, entered
 from .._transactions.blocks import as_job, job
 
 
@@ -36,14 +38,16 @@ def _mark_ordinary_requests(handler_class: Any) -> None:
     @functools.wraps(respond)
     def get_response(handler: Any, request: Any) -> Any:
         if not _is_ordinary(request):
-            return respond(handler, request)
+            with _unmarked():
+                return respond(handler, request)
         with job():
             return _closing_as_job(respond(handler, request))
 
     @functools.wraps(respond_async)
     async def get_response_async(handler: Any, request: Any) -> Any:
         if not _is_ordinary(request):
-            return await respond_async(handler, request)
+            with _unmarked():
+                return await respond_async(handler, request)
         with job():
             return _closing_as_job(await respond_async(handler, request))
 
@@ -52,6 +56,11 @@ def _mark_ordinary_requests(handler_class: Any) -> None:
 
 def _is_ordinary(request: Any) -> bool:
     return getattr(settings, "ACCEDE_LOCAL_BY_DEFAULT", True) and is_ordinary(request.META)
+
+
+def _unmarked() -> AbstractContextManager[None]:
+    """For the first request with an XID, or one that a test sends from its own `job`."""
+    return entered(Scope()) if current_scope().is_ordinary else nullcontext()
 
 
 def _closing_as_job(response: Any) -> Any:

@@ -27,6 +27,8 @@ def serve(work, method="POST", context="", **options):
 
 assert write()
 assert sent_context() != "none"
+with accede.use_xid(None):
+    assert write()
 assert serve(write)
 assert not serve(write, local_by_default=False)
 

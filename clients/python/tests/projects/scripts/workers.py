@@ -32,7 +32,7 @@ if __name__ == "__main__":
         earliest = start()
         import accede.wsgi
 
-        with accede.job():
+        with accede.local():
             early, sibling = start(), start()
         sibling.submit(call, "begin").result()
         assert not writes(sibling)

@@ -109,9 +109,8 @@ public final class XidContext {
 
     /**
      * Runs the work, and again after SQLSTATE 40001 or 40P01, until the transaction's deadline, or for ten seconds
-     * without one. The work must begin and end its own local transaction, and call no action and, through a strict
-     * client, nothing that may write, or it is not repeated. Neither is an attempt that has committed a write to the
-     * global transaction.
+     * without one. The work must begin and end its own local transaction, and call no action and nothing that may
+     * write, or it is not repeated. Neither is an attempt that has committed a write to the global transaction.
      */
     public static <T, E extends Exception> T retry(Work<T, E> work) throws E {
         return Retry.run(work);
