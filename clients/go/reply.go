@@ -137,7 +137,7 @@ func readReply(method string, status int, content []byte) (reply, error) {
 	case answer.Refusal == "" && (status >= 500 || status == http.StatusTooManyRequests):
 		return reply{}, err
 	case answer.Refusal == "" && status == http.StatusNotFound:
-		err = fmt.Errorf("it has no method %s: %w; check the address, or upgrade the coordinator", method, err)
+		err = fmt.Errorf("it has no method %s: %w; check the address", method, err)
 	}
 	return reply{}, rejection{err, answer.Refusal}
 }

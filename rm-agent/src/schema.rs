@@ -102,20 +102,6 @@ pub async fn check(url: &str) -> Result<(), Error> {
     }
 }
 
-/// Internal to `accede schema check`: if the database lacks the newest migration, returns the last
-/// migration of the newest release whose tables it has. Changes nothing.
-///
-/// # Errors
-/// If the scheme is unknown, or the database is unreachable or returns an error.
-#[doc(hidden)]
-pub async fn outdated_migration(url: &str) -> Result<Option<i64>, Error> {
-    match kind(url)? {
-        Kind::Postgres => postgres::outdated_migration(url).await,
-        Kind::MariaDb => mariadb::outdated_migration(url).await,
-        Kind::Sqlite => sqlite::outdated_migration(url).await,
-    }
-}
-
 /// Which statements an AT branch can run on a table. A field is `None` if the statement is
 /// accepted.
 #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize)]

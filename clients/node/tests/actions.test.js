@@ -4,7 +4,6 @@ import { test } from "node:test";
 
 import {
   Actions,
-  Coordinator,
   local,
   lock,
   outcome,
@@ -22,7 +21,6 @@ import {
   gate,
   INSERT,
   newPool,
-  relay,
   rolledBack,
   serve,
   STILL_RUNNING,
@@ -139,13 +137,6 @@ test("a URL that is not allowed, or another secret, is refused before the run", 
   }
   const rotating = new Actions(BASE, { secret: [OTHER_SECRET, SECRETS[1]] });
   await transaction("test", () => recorded({}, rotating)());
-});
-
-test("a coordinator that is too old for actions is named", async (t) => {
-  const unknown = JSON.stringify({ refusal: null, message: "no such method" });
-  const fault = (method, response) => method === "End" && response.writeHead(404).end(unknown);
-  const coordinator = new Coordinator({ addresses: await relay(t, fault), retryForMs: 2000 });
-  await failsAndRollsBack(recorded(), { name: "ActionError", message: /upgrade it/ }, coordinator);
 });
 
 test("a confirm that resolves to an error response is retried", async () => {

@@ -17,7 +17,6 @@ from support import (
     connect,
     ended,
     post,
-    relay,
     unique,
     wsgi_server,
 )
@@ -105,15 +104,6 @@ def test_url_or_secret_that_the_coordinator_refuses_stops_the_action_first(url, 
         with pytest.raises(ActionError, match=f"did not run.*{reason}"):
             recorder.action()
     assert recorder.events == []
-
-
-def test_old_coordinator_is_told_to_be_upgraded():
-    def interfere(method, forward):
-        return (404, {}, {"refusal": None}) if method == "Add" else forward()
-
-    with relay(interfere) as coordinator, pytest.raises(ActionError, match="upgrade it"):
-        with accede.transaction("test", coordinator=coordinator):
-            Recorder().action()
 
 
 def test_second_cancel_that_fails_is_logged_with_the_xid(caplog):

@@ -33,7 +33,6 @@ mod stdio;
 mod subscription;
 mod tx;
 mod tx_control;
-mod upgrade;
 mod view;
 
 use std::{io, process::ExitCode};

@@ -18,7 +18,6 @@ use crate::{
     client::{Coordinator, Target},
     failure::Failure,
     output::Output,
-    upgrade::Upgrade,
     view,
 };
 
@@ -42,8 +41,6 @@ struct Answer {
     capture_problem: Option<String>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     kept_keys: Vec<KeptKey>,
-    #[serde(flatten)]
-    upgrade: Upgrade,
 }
 
 /// Runs `accede schema …`.
@@ -99,13 +96,8 @@ pub(crate) async fn run(
         _ => Ok(CaptureStatus::default()),
     };
     let status = status.map_err(|error| failure(&error))?;
-    let upgrade = match args {
-        Schema::Check { url, .. } => Upgrade::of_database(url).await,
-        _ => Upgrade::default(),
-    };
     let text = format!(
-        "{text}{}{}{support}{}{}",
-        upgrade.to_text(),
+        "{text}{}{support}{}{}",
         view::capture_problem(status.problem.as_deref()),
         view::kept_keys(&status.kept_keys),
         view::other_roles(&others)
@@ -119,7 +111,6 @@ pub(crate) async fn run(
         tables: tables.and_then(Result::ok),
         capture_problem: status.problem,
         kept_keys: status.kept_keys,
-        upgrade,
     };
     output.write(&answer, &text)
 }
@@ -184,8 +175,8 @@ async fn adopt(url: &str, coordinator: &Target, output: Output) -> Result<(), Fa
     };
     let adopted = Adopted {
         done: "adopt",
-        cluster_id: view::hex(cluster.as_bytes()),
-        former_cluster_id: former.map(|former| view::hex(former.as_bytes())),
+        cluster_id: hex::encode(cluster.as_bytes()),
+        former_cluster_id: former.map(|former| hex::encode(former.as_bytes())),
     };
     output.write(&adopted, &text)
 }

@@ -2,13 +2,11 @@
 
 use accede_explain::{safety, text};
 use accede_proto::v1::{Empty, GetStatusRequest, ProcessList, processes_client::ProcessesClient};
-use tonic::Code;
 
 use crate::{
     client::Coordinator,
     failure::Failure,
     output::Output,
-    upgrade::Upgrade,
     view::{SafetyView, StatusView},
 };
 
@@ -22,8 +20,7 @@ pub(crate) async fn run(mut client: Coordinator, output: Output) -> Result<(), F
         .map_err(|status| client.failure(&status))?
         .into_inner();
     let mut view = StatusView::from(status);
-    view.upgrade = Upgrade::of_coordinator(&client).await;
-    view.safety = processes(&client).await?.map(SafetyView::from);
+    view.safety = Some(processes(&client).await?.into());
     output.write(&view, &view.to_text(output))
 }
 
@@ -32,8 +29,7 @@ pub(crate) async fn run(mut client: Coordinator, output: Output) -> Result<(), F
 /// # Errors
 /// When a process has opted out of a safe default, or the coordinator cannot tell.
 pub(crate) async fn check_safety(client: Coordinator, output: Output) -> Result<(), Failure> {
-    let too_old = "this coordinator is too old to list its processes; upgrade it first";
-    let list = processes(&client).await?.ok_or(Failure::failed(too_old))?;
+    let list = processes(&client).await?;
     let lacking = list.processes.iter().filter_map(safety::remedy).count() as u64;
     let is_empty = list.processes.is_empty();
     let view = SafetyView::from(list);
@@ -50,12 +46,8 @@ pub(crate) async fn check_safety(client: Coordinator, output: Output) -> Result<
     }
 }
 
-/// Returns `None` if the coordinator is too old.
-async fn processes(client: &Coordinator) -> Result<Option<ProcessList>, Failure> {
+async fn processes(client: &Coordinator) -> Result<ProcessList, Failure> {
     let mut processes = ProcessesClient::new(client.connection.clone());
-    match processes.list(Empty {}).await {
-        Ok(list) => Ok(Some(list.into_inner())),
-        Err(status) if status.code() == Code::Unimplemented => Ok(None),
-        Err(status) => Err(client.failure(&status)),
-    }
+    let list = processes.list(Empty {}).await;
+    Ok(list.map_err(|status| client.failure(&status))?.into_inner())
 }

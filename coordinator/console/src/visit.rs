@@ -96,15 +96,9 @@ impl Visit {
             .into_inner())
     }
 
-    /// Is empty if the coordinator is too old to have the list.
     pub(crate) async fn processes(&self) -> Result<ProcessList, Status> {
         let mut client = ProcessesClient::new(self.console.service.clone());
-        match client.list(self.call(Empty {})).await {
-            Err(status) if status.code() == tonic::Code::Unimplemented => {
-                Ok(ProcessList::default())
-            }
-            listed => Ok(listed?.into_inner()),
-        }
+        Ok(client.list(self.call(Empty {})).await?.into_inner())
     }
 
     pub(crate) async fn search(&self, search: Search) -> Result<Matches, Status> {

@@ -5,12 +5,8 @@ use serde::Serialize;
 
 use crate::{escape, text};
 
-/// In the response to `GetSettings`: the format level of the member's binary.
-pub const LEVEL_HEADER: &str = "accede-level";
-
 /// The prefix with which the daemon marks the `problem` text of a member without which no leader
-/// can be elected. Using the text instead of a new field lets older clients show the mark too.
-/// Clients match on this prefix, so it must not be reworded.
+/// can be elected. Clients match on this prefix, so it must not be reworded.
 const NEEDED: &str = "it is needed to elect a leader";
 
 /// Returns the `problem` to report for a member that an election waits for.

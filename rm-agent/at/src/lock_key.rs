@@ -50,11 +50,6 @@ impl LockKeys {
                 if moved || old != new {
                     self.exclusive.extend(old);
                     self.exclusive.extend(new);
-                    if let Some(columns) = &index.legacy_columns {
-                        let key = |image| unique_key(table, index, columns, image);
-                        self.shared.extend(before.and_then(key));
-                        self.shared.extend(after.and_then(key));
-                    }
                 }
             }
         }

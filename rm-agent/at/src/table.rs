@@ -76,9 +76,6 @@ pub struct UniqueIndex {
     /// those in a partial index's predicate.
     pub depends_on: Vec<usize>,
     pub nulls_are_equal: bool,
-    /// The columns from which older agents build a coarser lock key for this index. This agent
-    /// takes that lock shared and older agents take it exclusively, so they exclude each other.
-    pub legacy_columns: Option<Vec<usize>>,
 }
 
 /// A foreign key's ON DELETE or ON UPDATE action.

@@ -277,23 +277,12 @@ impl Attachment {
                 .await
             {
                 Ok(_) => return,
-                Err(SessionError::Refused(refusal)) => match refusal.code() {
-                    Code::ResourceMismatch => {
-                        self.resource.refuse(&refusal);
-                        if refusal.retry_after_ms > 0 {
-                            pause = Duration::from_millis(refusal.retry_after_ms.into());
-                        }
+                Err(SessionError::Refused(refusal)) if refusal.code() == Code::ResourceMismatch => {
+                    self.resource.refuse(&refusal);
+                    if refusal.retry_after_ms > 0 {
+                        pause = Duration::from_millis(refusal.retry_after_ms.into());
                     }
-                    // An older coordinator does not support `AskName` and never frees a resource
-                    // name, so wait for a disconnect.
-                    Code::Invalid => {
-                        let mut status = session.status();
-                        let gone = |status: &SessionStatus| !status.is_connected();
-                        // An error means that the session was closed.
-                        drop(status.wait_for(gone).await);
-                    }
-                    _ => {}
-                },
+                }
                 Err(_) => {}
             }
         }

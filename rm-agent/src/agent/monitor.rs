@@ -24,7 +24,7 @@ use tokio::{
     sync::{Notify, watch},
     time::timeout,
 };
-use tonic::{Code, Request, metadata::AsciiMetadataValue, transport::Channel};
+use tonic::{Request, metadata::AsciiMetadataValue, transport::Channel};
 
 use super::{
     AgentLimits,
@@ -171,22 +171,12 @@ impl Monitor {
         request.metadata_mut().insert(header::PROCESS, description);
         match DatabasesClient::new(channel).report(request).await {
             Ok(verdict) => self.follow(verdict.into_inner(), report),
-            // An older coordinator does not know the call, or reserves unknown ones for operators.
-            // A newer one that denies it denies the session too.
-            Err(status)
-                if matches!(status.code(), Code::Unimplemented | Code::PermissionDenied) =>
-            {
-                if !self.resource.may_be_copy.load(Relaxed) {
-                    self.disconnected();
-                }
-                self.set_may_be_copy(false)
-            }
             // The session meets the same trouble, and reports it.
             Err(_) => false,
         }
     }
 
-    /// Reports a lockout, and returns whether it is lifted. An older coordinator does not answer.
+    /// Reports a lockout, and returns whether it is lifted.
     async fn may_follow(&self, rival: &str) -> Option<bool> {
         let (channel, authorization) = self.connection.lock().clone()?;
         let last = self.next_report()?;

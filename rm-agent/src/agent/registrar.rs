@@ -289,7 +289,6 @@ impl Registrar for SessionRegistrar {
             };
             let mut request = authorized(wait, authorization);
             request.set_timeout(REPORT_LOCK_WAITS);
-            // An older coordinator refuses the report.
             if let Err(status) = v1::undos_client::UndosClient::new(channel)
                 .report(request)
                 .await

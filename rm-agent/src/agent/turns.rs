@@ -48,8 +48,8 @@ impl TurnSession {
         let mut requests = turns.connect(opening.clone());
         let run = async move {
             while let Err(status) = exchange(&turns, connection.clone(), requests).await {
-                // An older coordinator demands the highest right for a service that it does not know.
-                if matches!(status.code(), Code::Unimplemented | Code::PermissionDenied) {
+                // Its setting `wait_first` is off.
+                if status.code() == Code::Unimplemented {
                     tracing::debug!(%status, "the coordinator has no queues for rows");
                     return turns.turn_off();
                 }

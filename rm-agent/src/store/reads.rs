@@ -27,10 +27,6 @@ use crate::{
     registrar::RowLocks,
 };
 
-/// The warning for a database that cannot tell which rows were undone.
-pub(super) const NO_UNDO_TRACKING: &str = "the database lacks migration 0008, so a branch can overwrite a row \
-    with a value that it computed from an undone change; run `accede schema create URL`";
-
 /// Identifies the database's transactions that had ended at some moment. On MariaDB and MySQL, only
 /// undos have ids, and they end in the order of their ids.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -320,13 +320,6 @@ async fn hold_waits_for_a_requested_commit_and_reports_an_old_coordinator() {
     let hold = replica.try_hold(3, &[elsewhere]).await;
     assert!(!format!("{hold:?}").contains("there"));
     assert!(matches!(hold, Ok(Hold::Elsewhere(holder)) if holder == "there"));
-
-    let unknown = "the request is empty or of a kind that this coordinator does not know";
-    let old = replica
-        .try_hold(4, &[scripted::refusal(Code::Invalid, unknown)])
-        .await;
-    let error = old.expect_err("refused").to_string();
-    assert!(error.contains("too old for held sessions"), "{error}");
 }
 
 #[tokio::test]

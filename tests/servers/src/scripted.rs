@@ -9,10 +9,11 @@ use std::{net::SocketAddr, pin::Pin, time::Duration};
 
 use accede_proto::v1::{
     Attached, BranchBlocked, BranchDone, BranchDoomed, BranchEvent, BranchRequest, BranchWithdrawn,
-    CheckRowLocks, Empty, LocksFree, OpenBranchSession, Refusal, RegisterBranch, Registered,
+    CheckRowLocks, DatabaseReport, DatabaseVerdict, Empty, LocksFree, MoveDatabaseRequest, OpenBranchSession, Refusal, RegisterBranch, Registered,
     branch_event::Body,
     branch_request::Body as RequestBody,
     branches_server::{Branches, BranchesServer},
+    databases_server::{Databases, DatabasesServer},
     refusal::Code,
 };
 use futures_util::{Stream, StreamExt as _};
@@ -142,6 +143,7 @@ impl Coordinator {
             tonic::transport::Server::builder()
                 .initial_stream_window_size(64 * 1024)
                 .add_service(BranchesServer::new(BranchesService(sender)))
+                .add_service(DatabasesServer::new(AcceptsDatabases))
                 .serve_with_incoming(TcpListenerStream::new(listener))
                 .await
                 .expect("serves");
@@ -160,6 +162,20 @@ impl Coordinator {
     /// Waits for the next session that a client opens.
     pub async fn session(&mut self) -> Connection {
         soon(self.sessions.recv()).await.expect("a session")
+    }
+}
+
+/// An agent announces a database only after its report was accepted.
+struct AcceptsDatabases;
+
+#[tonic::async_trait]
+impl Databases for AcceptsDatabases {
+    async fn report(&self, _: Request<DatabaseReport>) -> Result<Response<DatabaseVerdict>, Status> {
+        Ok(Response::new(DatabaseVerdict::default()))
+    }
+
+    async fn r#move(&self, _: Request<MoveDatabaseRequest>) -> Result<Response<Empty>, Status> {
+        Err(Status::unimplemented("only operators move a database"))
     }
 }
 

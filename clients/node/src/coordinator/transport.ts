@@ -129,10 +129,6 @@ function decode(status: number, response: string): Json {
   if (typeof body?.message !== "string") {
     throw new Error(`HTTP ${String(status)}, and the response is not a coordinator's`);
   }
-  // Not final: during an upgrade, another member of the cluster may know the call.
-  if (status === 404 && !body.refusal) {
-    throw new Error(`the coordinator is too old for this call; upgrade it (${body.message})`);
-  }
   const isFinal =
     typeof body.refusal === "string" ? !TRANSIENT_REFUSALS.has(body.refusal) : status === 400;
   throw isFinal ? new Refused(body.message, body.refusal) : new Error(body.message);

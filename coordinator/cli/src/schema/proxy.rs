@@ -12,7 +12,6 @@ use crate::{
     args::{MySqlOptions, ProxyCheckOptions, ProxyMode},
     failure::Failure,
     output::Output,
-    upgrade::Upgrade,
     view,
 };
 
@@ -28,8 +27,6 @@ struct Answer {
     other_roles: Vec<OtherRole>,
     #[serde(skip_serializing_if = "Option::is_none")]
     other_roles_unknown: Option<String>,
-    #[serde(flatten)]
-    upgrade: Upgrade,
 }
 
 /// What the check found, which depends on the proxy's mode.
@@ -87,10 +84,8 @@ pub(super) async fn check(
         false => "The database is not prepared for the proxy.",
     };
     let others = schema::other_roles(url).await.map_err(|e| sentence(&e));
-    let upgrade = Upgrade::of_database(url).await;
     let text = format!(
-        "{verdict}{}{}{}",
-        upgrade.to_text(),
+        "{verdict}{}{}",
         details.text(output),
         view::other_roles(&others)
     );
@@ -100,7 +95,6 @@ pub(super) async fn check(
         details,
         other_roles_unknown: others.as_ref().err().cloned(),
         other_roles: others.unwrap_or_default(),
-        upgrade,
     };
     output.write(&answer, &text)?;
     let problem = match answer.details {

@@ -7,7 +7,7 @@ use accede_proto::v1::{AttachedAgent, CoordinatorStatus, ResourceStatus};
 use serde::Serialize;
 
 use super::{SafetyView, hex, kind_word};
-use crate::{output::Output, output::trimmed, text, upgrade::Upgrade};
+use crate::{output::Output, output::trimmed, text};
 
 /// What `accede status --json` prints.
 #[derive(Debug, Serialize)]
@@ -34,8 +34,6 @@ pub(crate) struct StatusView {
     agents: Vec<AgentView>,
     resources: Vec<ResourceView>,
     warnings: Vec<String>,
-    #[serde(flatten)]
-    pub(crate) upgrade: Upgrade,
     #[serde(flatten)]
     pub(crate) safety: Option<SafetyView>,
 }
@@ -81,7 +79,6 @@ impl From<CoordinatorStatus> for StatusView {
             payload_bytes: status.payload_bytes,
             workers: status.workers,
             warnings: status.warnings,
-            upgrade: Upgrade::default(),
             safety: None,
             agents: status.agents.into_iter().map(AgentView::from).collect(),
             resources: status
@@ -135,7 +132,7 @@ impl StatusView {
                 .iter()
                 .map(|text| format!("Warning: {}", escape::line(text))),
         );
-        parts.join("\n\n") + &self.upgrade.to_text()
+        parts.join("\n\n")
     }
 
     fn facts(&self, output: Output) -> String {

@@ -63,9 +63,6 @@ fn assess(view: &View, reachable: &Reachable, is_lost: impl Fn(u64) -> bool) -> 
     for hello in assumed.values_mut() {
         // Assume that every member has noticed the loss of the leader, as each soon will.
         hello.is_leaderless = true;
-        // Older versions (format level 5) do not report their last entry, so assume that their log
-        // is as long as the longest one reported.
-        hello.last = hello.last.or(longest.filter(|_| hello.has_log));
     }
     if elects(&assumed) {
         return Electability::Leader;
@@ -104,8 +101,7 @@ mod tests {
     use crate::cluster::wire::Mark;
 
     /// Returns whether a test cluster can elect a leader. Each letter describes one voter: `i`
-    /// intact, `t` log truncated, `d` down, `l` data lost, `o` older version and lagging, `5` older
-    /// version that does not report its last entry.
+    /// intact, `t` log truncated, `d` down, `l` data lost, `o` older version and lagging.
     fn electability_of(voters: &str) -> Electability {
         let states = || (0_u64..).zip(voters.chars());
         let view = View {
@@ -119,8 +115,8 @@ mod tests {
                 node,
                 has_log: true,
                 is_truncated: state == 't',
-                level: if "o5".contains(state) { 5 } else { 7 },
-                last: (state != '5').then_some(Mark { term: 1, index }),
+                level: if state == 'o' { 12 } else { 13 },
+                last: Some(Mark { term: 1, index }),
                 ..Hello::default()
             };
             (node, hello)
@@ -136,7 +132,6 @@ mod tests {
             ("iid", Electability::Leader),
             ("iil", Electability::Leader),
             ("ttt", Electability::Leader),
-            ("i5d", Electability::Leader),
             ("iiitl", Electability::Leader),
             ("itd", needs(&[2])),
             ("idl", needs(&[1])),

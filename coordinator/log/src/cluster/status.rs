@@ -68,8 +68,6 @@ pub struct Leader {
     pub name: String,
     /// The address that clients connect to.
     pub address: String,
-    /// Whether the leader's peer port accepts forwarded client calls. Older versions do not.
-    pub takes_calls: bool,
 }
 
 /// Tracks when this member last had all committed entries.
@@ -131,7 +129,6 @@ impl Member {
         Some(Leader {
             name: hello.name,
             address: hello.address,
-            takes_calls: hello.takes_calls,
         })
     }
 

@@ -57,7 +57,7 @@ pub(crate) struct Hello {
     /// A digest of the settings that all members should share.
     #[prost(uint64, tag = "16")]
     pub(crate) settings: u64,
-    /// The last entry of the member's log. Older versions (format level 5) do not report it.
+    /// The last entry of the member's log.
     #[prost(message, optional, tag = "17")]
     pub(crate) last: Option<Mark>,
     /// The member's log was truncated and may lack entries that it has acknowledged.
@@ -71,7 +71,7 @@ pub(crate) struct Hello {
     pub(crate) needs_recovery: bool,
     #[prost(bool, tag = "21")]
     pub(crate) disk_hangs: bool,
-    /// The member's peer port accepts client calls that other members forward.
+    /// Always true. Without it, a member of 76c53d08 forwards no calls to this one's peer port.
     #[prost(bool, tag = "22")]
     pub(crate) takes_calls: bool,
     /// A message from the member's daemon for operators.

@@ -203,7 +203,6 @@ impl Instance {
         is_reachable.then_some(Leader {
             name: lead.name,
             address: lead.address,
-            takes_calls: true,
         })
     }
 

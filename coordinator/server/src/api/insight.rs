@@ -2,8 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use accede_core::{After, Branch, Saga, State, Transaction, codec::LEVEL};
-use accede_explain::members::LEVEL_HEADER;
+use accede_core::{After, Branch, Saga, State, Transaction};
 use accede_proto::callback::shown;
 use accede_proto::v1::{
     BranchTimeline, ContendedRow, EffectiveSettings, Empty, GetTransactionRequest, Matches,
@@ -41,9 +40,7 @@ impl Insight for OperatorService {
     }
 
     async fn get_settings(&self, _: Request<Empty>) -> Answer<EffectiveSettings> {
-        let mut response = Response::new(self.context.config.effective.clone());
-        response.metadata_mut().insert(LEVEL_HEADER, LEVEL.into());
-        Ok(response)
+        Ok(Response::new(self.context.config.effective.clone()))
     }
 
     async fn get_overview(&self, _: Request<Empty>) -> Answer<Overview> {

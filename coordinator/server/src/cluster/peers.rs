@@ -179,13 +179,9 @@ impl Peers {
 
     /// Where the leader takes forwarded calls, and the name that its certificate must have.
     pub(super) fn endpoint(&self, leader: &Leader) -> Result<MemberName, String> {
-        let advertised = || authority(&leader.address).parse::<MemberName>();
-        if !leader.takes_calls {
-            return advertised();
-        }
         let mut endpoint: MemberName = leader.name.parse()?;
         if let Self::Store(_) = self {
-            endpoint.certified = advertised()?.certified;
+            endpoint.certified = authority(&leader.address).parse::<MemberName>()?.certified;
         }
         Ok(endpoint)
     }

@@ -101,7 +101,7 @@ pub(crate) async fn route(
         // The leader advertises the same address as this member, as behind a shared load balancer.
         // A redirect could lead back here, so forward the session instead.
         (Kind::Session, Leader::At(leader))
-            if can_forward && leader.takes_calls && leader.address == peers.address() =>
+            if can_forward && leader.address == peers.address() =>
         {
             forwarder.forward_session(request, &leader).await
         }

@@ -66,8 +66,7 @@ async fn ask(to: &Connection, attempt: &CallAttempt) -> Result<(), Denial> {
     let mut calls = CallsClient::new(to.channel.clone());
     let answer = calls.start(to.request(attempt.clone())).await;
     let failed = |status: Status| match status.code() {
-        Code::Unimplemented => Denial::Final(not_asked(attempt, "it is too old; upgrade it")),
-        Code::PermissionDenied | Code::InvalidArgument => {
+        Code::Unimplemented | Code::PermissionDenied | Code::InvalidArgument => {
             Denial::Final(not_asked(attempt, status.message()))
         }
         _ => Denial::Unanswered(status.message().to_owned()),

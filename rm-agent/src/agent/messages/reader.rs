@@ -141,16 +141,6 @@ impl Reader {
     }
 
     async fn resume(&self, receiver: &mut dyn Receiver) -> Result<(), BoxError> {
-        // A schema from an older version lacks this table, so only the broker tracks how far the
-        // subscription has read.
-        if !self.tables.has("accede_position").await? {
-            tracing::warn!(
-                subscription = self.subscription,
-                "the table accede_position does not exist, so old messages take effect again if the broker \
-                 forgets this subscription's offsets; run `accede schema create URL`, and restart this service"
-            );
-            return Ok(());
-        }
         let stored = self.tables.position(&self.subscription).await?;
         in_time(receiver.resume(stored.as_deref())).await?;
         Ok(self.store_position(receiver.position()).await?)

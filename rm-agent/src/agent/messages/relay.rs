@@ -132,7 +132,7 @@ impl Relay {
     }
 
     async fn keep_sending(&mut self) {
-        // The outbox table is optional and may be created later.
+        // A role that sends no messages may not see the table.
         loop {
             let reason = match self.tables.has("accede_outbox").await {
                 Ok(true) => break,

@@ -19,9 +19,6 @@ use crate::{
     },
 };
 
-/// Part of the message with which released coordinators refuse a request that they do not know.
-const UNKNOWN_REQUEST: &str = "of a kind that this coordinator does not know";
-
 impl SessionRegistrar {
     pub(super) async fn hold_branch(&self, request: HoldRequest) -> Result<Hold<Holding>, Refused> {
         let started = clock::now();
@@ -89,11 +86,6 @@ fn not_held(error: &SessionError) -> Result<Option<Hold<Holding>>, Refused> {
     match (refusal.code(), refusal.decision()) {
         (Code::AlreadyDecided, Decision::Unspecified) => Ok(None),
         (Code::AlreadyDecided, Decision::Commit) => Ok(Some(Hold::Committed)),
-        (Code::Invalid, _) if refusal.message.contains(UNKNOWN_REQUEST) => Err(Refused::new(
-            RefusalCode::Invalid,
-            "the coordinator is too old for held sessions; upgrade it, or every member of its \
-             cluster",
-        )),
         _ => Err(refused(error)),
     }
 }

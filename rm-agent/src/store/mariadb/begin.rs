@@ -24,9 +24,6 @@ fn with_modes(message: String, modes: Modes) -> String {
 impl AtConnection {
     /// Begins a branch's local transaction, with all its settings, in one round trip.
     pub(super) async fn begin_as_branch(&mut self) -> Result<(), sqlx::Error> {
-        if self.xid().is_some() {
-            self.own_branch().own.tracks_undos = self.pool.undos().are_tracked().await?;
-        }
         let branch = self.branch.as_ref().expect("only called for a branch");
         let is_ordinary = branch.is_ordinary();
         if self.modes.reads_uncommitted() && !is_ordinary {

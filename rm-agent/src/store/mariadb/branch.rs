@@ -43,12 +43,10 @@ pub(in crate::store) struct MariaDbBranchState {
     /// The session variables in which an upsert saves before images may still hold an image from a
     /// failed statement.
     pub(super) captures: bool,
-    /// The database has migration 0008, so the undo record is stored with its keys.
-    pub(super) tracks_undos: bool,
     /// The metadata by which the branch has written.
     pub(super) assumed: Assumed,
     /// The value for `undo_log.row_keys`, once the branch has an undo record.
-    row_keys: Option<Vec<u8>>,
+    row_keys: Vec<u8>,
 }
 
 impl Branch {
@@ -84,10 +82,10 @@ impl AtConnection {
             return Written::new(locks, None);
         }
         self.pool.planner().check_undo(&record)?;
-        branch.own.row_keys = branch.own.tracks_undos.then_some(row_keys);
+        branch.own.row_keys = row_keys;
         let written = Written::new(locks, Some(&record))?;
         if let Some(record) = &written.record {
-            let keys = branch.own.row_keys.as_deref().unwrap_or_default();
+            let keys = &branch.own.row_keys;
             record::check_fits(self.pooled.get(), [record, keys]).await?;
         }
         Ok(written)
@@ -101,15 +99,12 @@ impl AtConnection {
         outcome: &mut Outcome,
     ) -> Result<(), NotCommitted> {
         let left = branch.left(joined.sent, joined.registered.give_up);
-        let (column, keys) = match &branch.own.row_keys {
-            Some(keys) => (", row_keys", format!(", {}", record::literal(keys))),
-            None => Default::default(),
-        };
+        let keys = record::literal(&branch.own.row_keys);
         let mut insert = String::with_capacity(2 * joined.record.len() + keys.len() + 800);
         let _ = write!(
             insert,
-            "INSERT INTO {} (xid, branch_id, rollback_info, log_status, log_created{column}) \
-             VALUES ({}, {}, {}, 0, {}{keys})",
+            "INSERT INTO {} (xid, branch_id, rollback_info, log_status, log_created, row_keys) \
+             VALUES ({}, {}, {}, 0, {}, {keys})",
             quote_qualified(self.pool.database(), "undo_log"),
             joined.xid.as_u64(),
             joined.registered.branch,

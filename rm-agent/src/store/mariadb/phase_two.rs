@@ -258,29 +258,18 @@ async fn roll_back_inside(
             rows::undo(pooled.get(), pool.planner(), record, forced, waits).await?;
         }
     }
-    mark_undone(pool, pooled, &[key]).await
+    Ok(mark_undone(&[key]))
 }
 
 /// The SQL that marks these branches as undone, so that a repeat does nothing, and commits.
 ///
 /// It also numbers the undo for [`undone`](super::undone). That comes last, because all other undos
 /// wait for the counter.
-async fn mark_undone(
-    pool: &AtPool,
-    pooled: &mut PooledConnection,
-    branches: &[BranchKey],
-) -> Result<String, PhaseTwoError> {
-    let needs_number = pool.undos().need_numbers(pooled.get()).await;
-    let (count, number) = match needs_number.map_err(|error| failure(&error))? {
-        true => (
-            "UPDATE accede_meta SET undos = undos + 1; ",
-            ", undone_by = (SELECT undos FROM accede_meta)",
-        ),
-        false => ("", ""),
-    };
-    Ok(format!(
-        "{count}UPDATE undo_log FORCE INDEX (PRIMARY) \
-         SET log_status = {UNDONE}, rollback_info = '', log_created = SYSDATE(6){number} WHERE {}; COMMIT",
+fn mark_undone(branches: &[BranchKey]) -> String {
+    format!(
+        "UPDATE accede_meta SET undos = undos + 1; \
+         UPDATE undo_log FORCE INDEX (PRIMARY) SET log_status = {UNDONE}, rollback_info = '', \
+         log_created = SYSDATE(6), undone_by = (SELECT undos FROM accede_meta) WHERE {}; COMMIT",
         MySql::is_of_branches("undo_log", branches)
-    ))
+    )
 }

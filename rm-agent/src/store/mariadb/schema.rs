@@ -83,20 +83,6 @@ pub(crate) async fn other_roles(url: &str) -> Result<Vec<OtherRole>, Error> {
     found.map_err(Error::database("reading the privileges of other roles"))
 }
 
-/// Recognizes each release by an object that its migrations added.
-pub(crate) async fn outdated_migration(url: &str) -> Result<Option<i64>, Error> {
-    const QUERY: &str = "
-SELECT CAST(CASE WHEN MAX(TABLE_NAME = 'undo_log' AND COLUMN_NAME = 'undone_by') THEN NULL
-                 WHEN MAX(TABLE_NAME = 'accede_position') THEN 7
-                 WHEN MAX(TABLE_NAME = 'accede_lease') THEN 5 ELSE 2 END AS SIGNED)
-FROM information_schema.COLUMNS WHERE TABLE_SCHEMA = DATABASE()";
-    let pool = connect(url).await?;
-    let row = sqlx::raw_sql(QUERY).fetch_one(&pool).await;
-    pool.close().await;
-    row.and_then(|row| row.try_get(0))
-        .map_err(Error::database("checking the migrations"))
-}
-
 /// Reports which kinds of statement AT supports on each table.
 pub(crate) async fn tables(url: &str) -> Result<Vec<TableSupport>, Error> {
     let planner = Planner::new(Allowed::default(), None);

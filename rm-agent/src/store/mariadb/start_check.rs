@@ -28,7 +28,6 @@ const FENCE_COLUMNS: &[(&str, &str, &str, &str)] = &[
     ("accede_fence", "status", "smallint", "NO"),
     ("accede_fence", "resource", "varchar", "NO"),
     ("accede_fence", "created", "datetime", "NO"),
-    // Older versions created the table without this column.
     ("accede_fence", "payload", "mediumblob", "YES"),
 ];
 
@@ -38,7 +37,7 @@ pub(crate) async fn check(pool: &MySqlPool) -> Result<(), Error> {
     in_time(check_all(pool)).await
 }
 
-/// Checks the table of fences, which databases created by older versions do not have.
+/// Checks the table of fences, for which a role that only uses AT needs no privileges.
 pub(crate) async fn check_fences(pool: &MySqlPool) -> Result<(), Error> {
     in_time(async {
         check_columns(pool, FENCE_COLUMNS).await?;
@@ -51,7 +50,13 @@ async fn check_all(pool: &MySqlPool) -> Result<(), Error> {
     check_server(pool).await?;
     check_columns(pool, COLUMNS).await?;
     check_key(pool, "undo_log").await?;
-    check_version(pool).await
+    check_version(pool).await?;
+    let newest = sqlx::raw_sql(
+        "SELECT 1 FROM information_schema.COLUMNS
+         WHERE TABLE_SCHEMA = DATABASE() AND TABLE_NAME = 'undo_log' AND COLUMN_NAME = 'undone_by'",
+    );
+    let found = newest.fetch_all(pool).await.map_err(failed())?;
+    start_check::require_migration("0008", !found.is_empty())
 }
 
 /// Fails only if `undo_log` is Seata's table.

@@ -17,7 +17,6 @@ use sqlx::{
 
 use super::{
     AtPool, Branch,
-    codes::{self, error_number},
     plan::{Plan, WritePlan},
     record,
 };
@@ -35,25 +34,20 @@ use crate::{
     registrar::RowLocks,
     store::{
         dialect::Driver as _,
-        planning::optional::OptionalPart,
         pool::cache::ConnectionCache,
         reads::{
-            Basis, Check, NO_UNDO_TRACKING, Snapshot,
+            Basis, Check, Snapshot,
             sources::{Record, table_hashes},
         },
         tables::own_tables::answered,
     },
 };
 
-/// A query that fails unless the database has migration 0008.
-const PROBE: &str = "SELECT undos, row_keys, undone_by FROM accede_meta, undo_log LIMIT 0";
-
 /// Finds out which rows of a database were undone since when.
 pub(super) struct Undos {
     /// The queries run on connections of their own. The application's may have an older snapshot, or
     /// lack the privileges. Those of phase two may all be waiting for the branch that asks.
     connections: Arc<ConnectionCache<MySql>>,
-    migration: OptionalPart,
     /// A past value of the counter, and until when it is reused.
     recent: Mutex<(i64, Instant)>,
 }
@@ -62,7 +56,6 @@ impl Undos {
     pub(super) fn new(pool: MySqlPool) -> Self {
         Self {
             connections: ConnectionCache::private(pool, true),
-            migration: OptionalPart::new(NO_UNDO_TRACKING),
             recent: Mutex::new((0, clock::now())),
         }
     }
@@ -85,39 +78,10 @@ impl Undos {
             .await
     }
 
-    /// Whether the database has migration 0008.
-    pub(super) async fn are_tracked(&self) -> Result<bool, sqlx::Error> {
-        match self.migration.known() {
-            Some(known) => Ok(known),
-            None => self.note_probe(self.query(PROBE).await.map(drop)),
-        }
-    }
-
-    /// Whether the agent must number its undos. It does not rely on an earlier "no", because the
-    /// branches of other agents may already count on the numbers.
-    pub(super) async fn need_numbers(
-        &self,
-        connection: &mut MySqlConnection,
-    ) -> Result<bool, sqlx::Error> {
-        if self.migration.known() == Some(true) {
-            return Ok(true);
-        }
-        self.note_probe(sqlx::raw_sql(PROBE).execute(connection).await.map(drop))
-    }
-
-    fn note_probe(&self, probed: Result<(), sqlx::Error>) -> Result<bool, sqlx::Error> {
-        match probed {
-            Err(error) if error_number(&error) != Some(codes::BAD_FIELD) => Err(error),
-            probed => Ok(self.migration.note(probed.is_ok())),
-        }
-    }
-
-    /// The undos that every later read sees; `None` without migration 0008.
-    async fn snapshot(&self) -> Result<Option<Snapshot>, Error> {
+    /// The undos that every later read sees.
+    async fn snapshot(&self) -> Result<Snapshot, Error> {
         let count = self.count().await;
-        Ok(count
-            .map_err(Error::database("counting the undos"))?
-            .map(snapshot_after))
+        count.map(snapshot_after).map_err(Error::database("counting the undos"))
     }
 
     /// A number of undos that every later read sees, and seldom fewer than there are.
@@ -129,7 +93,7 @@ impl Undos {
         // Traffic without an XID must not depend on the agent's own connections.
         let counted = tokio::time::timeout(limits::CONNECT_PROBE, self.count()).await;
         let recent = match counted {
-            Ok(Ok(Some(count))) => (count, now + limits::UNDO_COUNT_KEPT),
+            Ok(Ok(count)) => (count, now + limits::UNDO_COUNT_KEPT),
             _ => (known, now + limits::DATABASE_SILENCE),
         };
         *self.recent.lock() = recent;
@@ -141,10 +105,7 @@ impl Undos {
         self.recent.lock().1 = clock::now();
     }
 
-    async fn count(&self) -> Result<Option<i64>, sqlx::Error> {
-        if !self.are_tracked().await? {
-            return Ok(None);
-        }
+    async fn count(&self) -> Result<i64, sqlx::Error> {
         let rows = self.query("SELECT undos FROM accede_meta").await?;
         rows.first().ok_or(sqlx::Error::RowNotFound)?.try_get(0)
     }
@@ -279,7 +240,7 @@ impl AtPool {
         let both = basis.before_read_view.take().into_iter();
         basis.snapshot = both.chain(basis.snapshot.take()).reduce(Snapshot::earlier);
         if basis.needs_snapshot() {
-            basis.snapshot = self.undos().snapshot().await?;
+            basis.snapshot = Some(self.undos().snapshot().await?);
         }
         self.first_reads().note_returned(xid, basis);
         Ok(())
@@ -289,7 +250,7 @@ impl AtPool {
     /// REPEATABLE READ, later reads see the rows as they are now.
     pub(super) async fn before_read_view(&self, basis: &mut Basis) -> Result<(), sqlx::Error> {
         if basis.snapshot.is_none() && basis.before_read_view.is_none() {
-            basis.before_read_view = self.undos().snapshot().await?;
+            basis.before_read_view = Some(self.undos().snapshot().await?);
         }
         Ok(())
     }

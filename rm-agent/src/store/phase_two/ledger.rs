@@ -85,12 +85,8 @@ async fn read_rows<DB: OwnTables>(
         DB::age_ms(time),
         limit.min(limits::PHASE_TWO_BATCH),
     );
-    let rows = match DB::query_pool(pool, query).await {
-        // A database from an older version has no fence table, and needs one only for modes that
-        // use fences.
-        Err(error) if ledger == Ledger::FENCES && DB::is_no_table(&error) => return Ok(Vec::new()),
-        rows => rows.map_err(|error| DB::failure(&error))?,
-    };
+    let rows = DB::query_pool(pool, query).await;
+    let rows = rows.map_err(|error| DB::failure(&error))?;
     let read = |row: &DB::Row| -> Result<Option<Leftover>, sqlx::Error> {
         let number = |column| DB::read_int(row, column);
         let Some(key) = BranchKey::read(number(0)?, number(1)?) else {

@@ -2,7 +2,6 @@
 
 pub(super) mod allowed;
 pub(super) mod metadata_cache;
-pub(super) mod optional;
 pub(super) mod renewal;
 #[cfg(feature = "schema")]
 pub(super) mod samples;

@@ -25,6 +25,15 @@ pub(in crate::store) fn missing(reason: String) -> Result<(), Error> {
     Err(Error::Schema { reason })
 }
 
+/// Refuses a database in which `found`, the result of a search for what the newest migration
+/// creates, is false.
+pub(in crate::store) fn require_migration(number: &str, found: bool) -> Result<(), Error> {
+    if found {
+        return Ok(());
+    }
+    missing(format!("the database lacks migration {number}"))
+}
+
 /// Reports a column of the wrong type. Recognizes Seata's `undo_log`, which has the same name but
 /// stores XIDs as text.
 pub(in crate::store) fn wrong_type(

@@ -64,10 +64,6 @@ impl AtConnection {
     /// blocked, and whether the INSERT for undo records is prepared.
     pub(super) async fn begin_as_branch(&mut self) -> Result<(), sqlx::Error> {
         let is_ordinary = self.is_ordinary();
-        let tracks_undos = match is_ordinary {
-            true => Some(self.pool.has_function(self.pool.undo_tracking()).await?),
-            false => None,
-        };
         let lock_wait = self.own_branch().lock_wait();
         let lock_timeout = lock_wait.max(limits::MIN_LOCK_TIMEOUT).as_millis();
         // Behind a transaction pooler, the session may differ from that of the last transaction.
@@ -103,12 +99,8 @@ impl AtConnection {
             .map(|level| !level.ends_with("COMMITTED"));
         let keeps_snapshot = level.unwrap_or(session.keeps_snapshots);
         let (backend, begun) = (session.backend, clock::now());
-        let tracks_undos = match tracks_undos {
-            Some(known) => known,
-            None => (self.pool.undo_tracking().is_installed(self.pooled.get())).await?,
-        };
         let branch = self.own_branch();
-        (branch.own.tracks_undos, branch.own.keeps_snapshot) = (tracks_undos, keeps_snapshot);
+        branch.own.keeps_snapshot = keeps_snapshot;
         branch.begun = Some(begun);
         branch.backend = backend;
         Ok(())

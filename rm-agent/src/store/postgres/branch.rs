@@ -99,14 +99,11 @@ pub(in crate::store) struct PgBranchState {
     pub(super) excludes_readers: bool,
     /// An ordinary transaction may have run TRUNCATE.
     pub(super) truncates: bool,
-    /// The database has migration 0008, so a branch can detect that a row was undone after it was
-    /// read.
-    pub(super) tracks_undos: bool,
     /// The branch runs above READ COMMITTED, so its connection cannot see an undo that commits
     /// after the branch's snapshot.
     pub(super) keeps_snapshot: bool,
     /// The value for `undo_log.row_keys`, once the branch has an undo record.
-    pub(super) row_keys: Option<String>,
+    pub(super) row_keys: String,
     /// The check that none of the branch's rows was undone after it was read. It runs first in the
     /// message that commits the branch.
     pub(super) check: Option<Check>,
@@ -121,10 +118,7 @@ impl Branch {
         }
         self.turns.note_changes(&self.changes);
         let tables = self.changes.tables();
-        self.own.row_keys = self
-            .own
-            .tracks_undos
-            .then(|| undone::row_keys(self, &locks));
+        self.own.row_keys = undone::row_keys(self, &locks);
         let mut record = self.changes.take_record();
         Box::pin(planner.check_restorable(&record, &tables)).await?;
         record.without_triggers = planner.needs_triggers_off(&record, self).await?;
@@ -142,13 +136,7 @@ impl Branch {
             joined.registered.branch,
         );
         let record = format!("{}, {number}, '\\x{}'", xid.as_u64(), hex(&joined.record));
-        let Some(keys) = &self.own.row_keys else {
-            return format!(
-                "{restore_sql}INSERT INTO undo_log (xid, branch_id, rollback_info, log_status, log_created) \
-                 VALUES ({record}, 0, {}) RETURNING {ID}; COMMIT",
-                in_time(left)
-            );
-        };
+        let keys = &self.own.row_keys;
         let (start, check) = match &self.own.check {
             Some(_) if is_repeated => ("ROLLBACK TO accede; RELEASE accede; ", None),
             check => (restore_sql, check.as_ref().map(undone::statement)),
@@ -203,7 +191,7 @@ impl AtConnection {
         })?;
         if self.pool.sessions_stay() {
             *self.pooled.session() = Session {
-                undo_prepared: session.undo_prepared || branch.own.row_keys.is_some(),
+                undo_prepared: true,
                 ..session
             };
         }

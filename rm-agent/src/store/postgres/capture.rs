@@ -30,15 +30,16 @@ use crate::{
 /// cannot be known.
 pub(super) const BULK: &str = "bulk";
 
-/// Returns a warning if the installed capture still works, but lacks the latest corrections.
-pub(super) async fn outdated(pool: &PgPool) -> Result<Option<&'static str>, sqlx::Error> {
-    const WARNING: &str = "the capture is that of an earlier version, with which a rollback can damage \
-        text if a branch changes client_encoding; run `accede schema capture URL` as the tables' owner";
+pub(super) const OUTDATED: &str = "the capture is that of an earlier version; run `accede schema capture URL` \
+    as the tables' owner";
+
+/// Whether the database has a capture that lacks the newest function.
+pub(super) async fn is_outdated(pool: &PgPool) -> Result<bool, sqlx::Error> {
     let lacking = sqlx::raw_sql(
         "SELECT FROM pg_catalog.pg_namespace n WHERE nspname = 'accede_capture' AND NOT EXISTS (
            SELECT FROM pg_catalog.pg_proc WHERE proname = 'pin_formats' AND pronamespace = n.oid)",
     );
-    Ok(lacking.fetch_all(pool).await?.first().map(|_| WARNING))
+    Ok(!lacking.fetch_all(pool).await?.is_empty())
 }
 
 /// What `accede schema capture` has set up in a database.
@@ -79,18 +80,16 @@ impl Setup {
 pub(super) struct Capture {
     /// The SQL that restores the session's role and search path, which a function may have changed.
     restore_names: String,
-    /// The capture in the database was installed by an earlier version of Accede.
-    is_outdated: bool,
     /// The transaction is ordinary, so the capture refuses nothing.
     is_ordinary: bool,
 }
 
 impl Capture {
     fn switch_on(&self) -> &'static str {
-        match self.is_outdated {
-            true => "SET LOCAL accede.xid = 'library'",
-            false if self.is_ordinary => "SELECT accede_capture.start('local', NULL, false)",
-            false => "SELECT accede_capture.start('library', NULL, false)",
+        if self.is_ordinary {
+            "SELECT accede_capture.start('local', NULL, false)"
+        } else {
+            "SELECT accede_capture.start('library', NULL, false)"
         }
     }
 }
@@ -100,16 +99,10 @@ impl AtConnection {
         if self.own_branch().own.capture.is_some() {
             return Ok(());
         }
-        let is_current = self.pool.current_capture().is_installed(self.pooled.get());
         let mut capture = Capture {
-            is_outdated: !is_current.await?,
             is_ordinary: self.is_ordinary(),
             ..Capture::default()
         };
-        if capture.is_ordinary && capture.is_outdated {
-            self.own_branch().changes.mark_incomplete();
-            return Ok(());
-        }
         let start = AssertSqlSafe(format!("{NAMES_QUERY}; {}", capture.switch_on()));
         let rows = sqlx::raw_sql(start).fetch_all(self.pooled.get()).await?;
         let own = &mut self.own_branch().own;
@@ -184,7 +177,6 @@ impl AtConnection {
     pub(super) async fn collect_captured(&mut self, branch: &mut Branch) -> Result<(), Error> {
         let Some(Capture {
             restore_names,
-            is_outdated,
             is_ordinary,
         }) = &branch.own.capture
         else {
@@ -200,9 +192,8 @@ impl AtConnection {
             ),
             false => format!(
                 "SET CONSTRAINTS ALL IMMEDIATE; {restore_names}\
-                 SELECT kind, content FROM accede_capture.take('library', {}{})",
-                branch.publishes,
-                if *is_outdated { "" } else { ", true" }
+                 SELECT kind, content FROM accede_capture.take('library', {}, true)",
+                branch.publishes
             ),
         };
         if !branch.is_ordinary() {

@@ -109,7 +109,7 @@ impl AtConnection {
         attempt: Attempt,
         keys: &LockKeys,
     ) -> Result<Option<Xid>, Error> {
-        if keys.is_empty() || !self.own_branch().own.tracks_undos {
+        if keys.is_empty() {
             return Ok(None);
         }
         let keys = keys.exclusive.iter().chain(&keys.shared);

@@ -14,7 +14,6 @@ mod images;
 mod locking;
 mod messages;
 mod missed;
-mod optional;
 mod ordinary;
 mod own_tables;
 pub(crate) mod phase_two;

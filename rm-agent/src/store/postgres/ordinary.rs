@@ -7,7 +7,7 @@ use sqlx::{AssertSqlSafe, PgConnection, Postgres, Row as _, postgres::PgRow};
 
 use super::{
     AtConnection, AtPool, Branch, Statement, Step, codes, connection::Session,
-    optional::OptionalFunction, settings::Names, undecided, undone,
+    settings::Names, undecided, undone,
 };
 use crate::{
     at::postgres::{skim::has_word, timeouts::is_local_setting},
@@ -44,14 +44,6 @@ fn blocked_undos(backend: i32) -> String {
 }
 
 impl AtPool {
-    /// Whether the database has this function. The application's session may not see it.
-    pub(super) async fn has_function(&self, function: &OptionalFunction) -> sqlx::Result<bool> {
-        match function.known() {
-            Some(known) => Ok(known),
-            None => (function.is_installed(&mut *self.phase_two().acquire().await?)).await,
-        }
-    }
-
     /// Runs queries on the undo records, on one of the agent's own connections.
     pub(super) async fn read_undo_log(&self, sql: String) -> Result<Vec<PgRow>, Error> {
         let mut attempts = self.phase_two().size();
@@ -70,11 +62,6 @@ impl AtPool {
 
     /// The transactions whose open undo records meet `condition`.
     async fn writers(&self, condition: String) -> Result<Vec<i64>, Error> {
-        let has_keys = self.has_function(self.undo_tracking()).await;
-        let condition = match has_keys.map_err(Error::database(undecided::LOOKING))? {
-            false if condition.contains("row_keys") => "true".to_owned(),
-            _ => condition,
-        };
         let query = undecided::query(&condition, false);
         Ok(undecided::xids(&self.read_undo_log(query).await?))
     }
@@ -148,10 +135,6 @@ impl AtPool {
             return Ok(false);
         }
         let failed = || Error::database(undecided::LOOKING);
-        let has_search = self.has_function(self.undecided_search()).await;
-        if !has_search.map_err(failed())? {
-            return Ok(false);
-        }
         // Above READ COMMITTED, the function always says yes.
         let query = format!(
             "SAVEPOINT accede; SELECT {}(pg_catalog.pg_current_snapshot(), '{}'); RELEASE accede",

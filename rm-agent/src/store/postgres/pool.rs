@@ -10,10 +10,9 @@ use sqlx::{Connection as _, Either, PgPool, Postgres};
 use super::{
     AtPool, Statement,
     codes::is_of_other_session,
-    optional::OptionalFunction,
     ordinary,
     plan::{Planner, RenewalTarget},
-    pooler, start_check, undecided, undone,
+    pooler, start_check,
 };
 use crate::{
     at::postgres::analysis,
@@ -24,7 +23,6 @@ use crate::{
         dialect::{Dialect as _, Steps},
         planning::renewal::Renewal,
         pool::start_check::in_time,
-        reads::NO_UNDO_TRACKING,
         transaction::outcome::NotCommitted,
         xa::{Ending, pool::XaState},
     },
@@ -42,19 +40,10 @@ pub(in crate::store) struct PgPoolState {
     sessions_stay: AtomicBool,
     /// The pool is behind a pooler that does not support prepared statements.
     behind_pooler: bool,
-    undo_tracking: OptionalFunction,
-    undecided_search: OptionalFunction,
-    current_capture: OptionalFunction,
     /// Ordinary work has changed a session's search path or role, which may outlast its transaction.
     has_session_names: AtomicBool,
     standby: Standby,
 }
-
-const OLD_CAPTURE: &str = "the capture is that of an earlier version, which overlooks some writes \
-    that cannot be undone; run `accede schema capture URL`";
-
-const NO_SEARCH: &str = "the database lacks migration 0011, so each ordinary write needs a second \
-    connection; run `accede schema create URL`";
 
 impl PgPoolState {
     pub(super) fn new(
@@ -69,10 +58,7 @@ impl PgPoolState {
             renewal: Renewal::default(),
             sessions_stay: AtomicBool::new(!behind_pooler),
             behind_pooler,
-            undo_tracking: OptionalFunction::new(undone::CHECK, NO_UNDO_TRACKING),
-            undecided_search: OptionalFunction::new(undecided::SEARCH, NO_SEARCH),
             has_session_names: AtomicBool::new(false),
-            current_capture: OptionalFunction::new("accede_capture.start", OLD_CAPTURE),
             standby: Standby::default(),
         }
     }
@@ -99,14 +85,6 @@ impl AtPool {
         }
     }
 
-    pub(super) fn undo_tracking(&self) -> &OptionalFunction {
-        &self.own().undo_tracking
-    }
-
-    pub(super) fn undecided_search(&self) -> &OptionalFunction {
-        &self.own().undecided_search
-    }
-
     /// Whether each transaction must ask which search path and role its session has.
     pub(super) fn has_session_names(&self) -> bool {
         self.own().has_session_names.load(Ordering::Relaxed)
@@ -114,10 +92,6 @@ impl AtPool {
 
     pub(super) fn note_session_names(&self) {
         self.own().has_session_names.store(true, Ordering::Relaxed);
-    }
-
-    pub(super) fn current_capture(&self) -> &OptionalFunction {
-        &self.own().current_capture
     }
 
     pub(super) fn standby(&self) -> &Standby {
@@ -176,6 +150,7 @@ impl AtPool {
         };
         in_time(detect_pooler).await?;
         start_check::check(self.phase_two()).await?;
+        in_time(start_check::check_capture(self.phase_two())).await?;
         match &self.own().undoer {
             Some(undoer) => start_check::check_undoer(undoer, self.phase_two()).await,
             None => Ok(()),

@@ -177,30 +177,23 @@ struct Facts {
     schema: String,
     /// The agent's role; `None` for a superuser, who can finish any prepared transaction.
     role: Option<String>,
-    /// The database has the functions that [`Proxied::shortcut`] calls.
-    has_shortcut: bool,
-    /// Present in AT, if the database has migration 0012.
+    /// Present in AT, if the role may read the checkpoint.
     checkpoints: Option<checkpoint::Checkpoints>,
 }
 
 /// The result of [`FACTS`]. Its last column says what the database lacks for AT.
-type FactsRow = (String, Option<String>, bool, bool, Option<String>);
+type FactsRow = (String, Option<String>, bool, Option<String>);
 
 const FACTS: &str = "
 SELECT (SELECT relnamespace::regnamespace::text FROM pg_catalog.pg_class WHERE oid = 'undo_log'::regclass),
        CASE WHEN current_setting('is_superuser') = 'off' THEN current_user::text END,
-       to_regproc('accede_is_undecided') IS NOT NULL AND to_regproc('accede_capture.table_keys') IS NOT NULL,
-       to_regproc('accede_take_checkpoint') IS NOT NULL AND to_regproc('accede_undecided') IS NOT NULL
-         AND has_table_privilege(to_regclass('accede_checkpoint'), 'SELECT') IS TRUE,
+       has_table_privilege(to_regclass('accede_checkpoint'), 'SELECT') IS TRUE,
        CASE WHEN to_regnamespace('accede_capture') IS NULL
               THEN 'the capture is not installed in this database; run `accede schema capture URL`'
-            WHEN to_regproc('accede_capture.take_local') IS NULL
-              THEN 'the capture is that of an earlier version; run `accede schema create URL` and \
-                    `accede schema capture URL`'
-            WHEN to_regproc('accede_check_undone') IS NULL OR NOT EXISTS (
+            WHEN NOT EXISTS (
                 SELECT FROM pg_catalog.pg_trigger WHERE tgrelid = 'undo_log'::regclass
                   AND tgname = 'accede_note_undone' AND tgenabled = 'A')
-              THEN 'the database lacks migration 0008; run `accede schema create URL`' END";
+              THEN 'undo_log has lost its trigger accede_note_undone; run `accede schema create URL`' END";
 
 /// An SQL condition that the transaction has written or locked rows. It also checks the locks on
 /// foreign tables, because a write to those assigns no transaction id.
@@ -253,15 +246,11 @@ impl Proxied {
 
     async fn facts(&self) -> Result<&Facts, Error> {
         let read = async || {
-            let (schema, role, has_shortcut, has_checkpoint, missing) = self.read_facts().await?;
+            let (schema, role, has_checkpoint, missing) = self.read_facts().await?;
             let pool = self.pool.phase_two();
             match (self.mode, missing) {
                 (Mode::At, Some(missing)) => return Err(Error::Configuration(missing)),
-                (Mode::At, None) => {
-                    if let Ok(Some(warning)) = super::capture::outdated(pool).await {
-                        tracing::warn!("{warning}");
-                    }
-                }
+                (Mode::At, None) => {}
                 (Mode::Xa, _) => self.pool.xa_known().check(&self.pool).await?,
             }
             let checkpoints = (has_checkpoint && self.mode == Mode::At)
@@ -269,7 +258,6 @@ impl Proxied {
             Ok(Facts {
                 schema,
                 role,
-                has_shortcut,
                 checkpoints,
             })
         };
@@ -363,7 +351,7 @@ impl Proxied {
             .xid
             .and_then(|xid| self.pool.first_reads().first(xid));
         branch.basis.follows_reads = first.is_some() && first != branch.basis.snapshot;
-        (branch.basis.builds_on_reads, branch.own.tracks_undos) = (true, true);
+        branch.basis.builds_on_reads = true;
         Local {
             proxied: self,
             scope,

@@ -148,22 +148,6 @@ pub(crate) async fn other_roles(url: &str) -> Result<Vec<OtherRole>, Error> {
     found.map_err(Error::database("reading the privileges of other roles"))
 }
 
-/// Recognizes each release by an object that its migrations added.
-pub(crate) async fn outdated_migration(url: &str) -> Result<Option<i64>, Error> {
-    const QUERY: &str = "
-SELECT CASE WHEN to_regproc('accede_await_writers') IS NOT NULL THEN NULL
-            WHEN to_regproc('accede_take_checkpoint') IS NOT NULL THEN 12
-            WHEN to_regproc('accede_is_undecided') IS NOT NULL THEN 11
-            WHEN to_regproc('accede_outbox_hold') IS NOT NULL THEN 10
-            WHEN to_regproc('accede_outbox_order') IS NOT NULL THEN 7
-            WHEN to_regclass('accede_lease') IS NOT NULL THEN 5 ELSE 2 END::int8";
-    let pool = connect(url).await?;
-    let row = sqlx::raw_sql(QUERY).fetch_one(&pool).await;
-    pool.close().await;
-    row.and_then(|row| row.try_get(0))
-        .map_err(Error::database("checking the migrations"))
-}
-
 /// Reports which kinds of statement AT supports on each table.
 pub(crate) async fn tables(url: &str) -> Result<Vec<TableSupport>, Error> {
     let pool = connect(url).await?;

@@ -159,9 +159,7 @@ pub(super) struct Records<'a, R> {
     pub(super) pool: &'a AtPool,
     /// Runs a text and returns its rows.
     pub(super) run: R,
-    /// The database has migration 0008, so that records list their tables.
-    pub(super) lists_tables: bool,
-    /// The database has migration 0012.
+    /// See [`undecided::query`].
     pub(super) has_checkpoint: bool,
 }
 
@@ -208,10 +206,7 @@ impl<R: Fn(String) -> F, F: Future<Output = Result<Vec<PgRow>, Error>>> Records<
         xid: Option<Xid>,
     ) -> Result<Vec<UndoTable>, Error> {
         let key = |Relation { root, .. }: &Relation| hash(&lock_key::start(&root.0, &root.1, ""));
-        let condition = match self.lists_tables {
-            true => undecided::has_any(&Vec::from_iter(relations.iter().map(key))),
-            false => "true".to_owned(),
-        };
+        let condition = undecided::has_any(&Vec::from_iter(relations.iter().map(key)));
         let writers = (self.run)(undecided::query(&condition, self.has_checkpoint)).await?;
         let writers = self
             .pool
@@ -239,7 +234,6 @@ impl<R: Fn(String) -> F, F: Future<Output = Result<Vec<PgRow>, Error>>> Records<
 impl AtConnection {
     /// The filters for a statement of the branch, if it needs any.
     pub(super) async fn skip_filters(&mut self, sql: &str) -> Result<Option<Filters>, Error> {
-        let lists_tables = self.own_branch().own.tracks_undos;
         let (xid, pool) = (self.xid(), &self.pool);
         let run = |query: String| async move {
             let rows = sqlx::raw_sql(AssertSqlSafe(query)).fetch_all(pool.phase_two());
@@ -248,7 +242,6 @@ impl AtConnection {
         let records = Records {
             pool,
             run,
-            lists_tables,
             has_checkpoint: false,
         };
         records.skip_filters(sql, xid).await

@@ -3,10 +3,11 @@
 use accede_proto::server_version;
 use sqlx::{AssertSqlSafe, PgPool, Row as _};
 
+use super::capture;
 use crate::{
     at::advice::choose,
     error::Error,
-    store::pool::start_check::{check_version, failed, in_time, missing, wrong_type},
+    store::pool::start_check::{check_version, failed, in_time, missing, require_migration, wrong_type},
 };
 
 /// Every column that this library uses, and its type.
@@ -28,7 +29,6 @@ const FENCE_COLUMNS: &[(&str, &str, &str)] = &[
     ("accede_fence", "status", "smallint"),
     ("accede_fence", "resource", "text"),
     ("accede_fence", "created", "timestamp with time zone"),
-    // Older versions created the table without this column.
     ("accede_fence", "payload", "bytea"),
 ];
 
@@ -50,7 +50,16 @@ const PRIVILEGES: &[(&str, &str)] = &[
     ("accede_meta", "UPDATE"),
 ];
 
-/// Checks the server, tables, columns, the undo log's key, privileges and the settings
+/// The migrations that a release may lack, each with a function that it creates.
+const MIGRATIONS: [(&str, &str); 5] = [
+    ("0008", "accede_check_undone"),
+    ("0010", "accede_outbox_hold"),
+    ("0011", "accede_is_undecided"),
+    ("0012", "accede_take_checkpoint"),
+    ("0013", "accede_await_writers"),
+];
+
+/// Checks the server, tables, columns, the undo log's key, privileges, migrations and the settings
 /// that the statement analysis relies on.
 pub(crate) async fn check(pool: &PgPool) -> Result<(), Error> {
     in_time(async {
@@ -58,7 +67,8 @@ pub(crate) async fn check(pool: &PgPool) -> Result<(), Error> {
         check_columns(pool, COLUMNS).await?;
         check_key(pool, "undo_log").await?;
         check_privileges(pool, PRIVILEGES).await?;
-        check_settings(pool).await
+        check_settings(pool).await?;
+        check_migrations(pool).await
     })
     .await
 }
@@ -71,7 +81,7 @@ pub(super) async fn require_supported_server(pool: &PgPool) -> Result<(), Error>
     server_version::check_postgres(&version).map_err(|old| Error::Configuration(old.to_string()))
 }
 
-/// Checks the table of fences, which databases created by older versions do not have.
+/// Checks the table of fences, for which a role that only uses AT needs no privileges.
 pub(crate) async fn check_fences(pool: &PgPool) -> Result<(), Error> {
     in_time(async {
         check_columns(pool, FENCE_COLUMNS).await?;
@@ -186,6 +196,25 @@ async fn check_key(pool: &PgPool, table: &str) -> Result<(), Error> {
             "the primary key of {table} is not (xid, branch_id)"
         )),
     }
+}
+
+async fn check_migrations(pool: &PgPool) -> Result<(), Error> {
+    let exists = MIGRATIONS.map(|(_, function)| format!("to_regproc('{function}') IS NOT NULL"));
+    let query = sqlx::raw_sql(AssertSqlSafe(format!("SELECT {}", exists.join(", "))));
+    let row = query.fetch_one(pool).await.map_err(failed())?;
+    for (column, (number, _)) in MIGRATIONS.into_iter().enumerate() {
+        require_migration(number, row.try_get(column).map_err(failed())?)?;
+    }
+    Ok(())
+}
+
+/// Refuses the capture of an earlier release, with which a rollback could damage rows. Unlike a
+/// missing migration, this leaves `accede schema` free to report and repair it.
+pub(super) async fn check_capture(pool: &PgPool) -> Result<(), Error> {
+    if capture::is_outdated(pool).await.map_err(failed())? {
+        return Err(Error::Configuration(capture::OUTDATED.to_owned()));
+    }
+    Ok(())
 }
 
 async fn check_settings(pool: &PgPool) -> Result<(), Error> {

@@ -80,7 +80,7 @@ pub(super) fn concerns(keys: &[i64], orphans: bool) -> String {
 }
 
 /// The query for the XIDs of the branches that can still be undone and whose undo records meet
-/// `condition`. Only a database with migration 0012 `has_checkpoint`.
+/// `condition`. Only a proxy in AT `has_checkpoint`, and only if its role may read it.
 pub(super) fn query(condition: &str, has_checkpoint: bool) -> String {
     match has_checkpoint {
         // The planner cannot know that the checkpoint leaves only a few records.

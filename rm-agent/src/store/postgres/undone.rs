@@ -26,7 +26,7 @@ use crate::{
 };
 
 /// The SQL function, from migration 0008, that fails if one of the given keys was undone.
-pub(super) const CHECK: &str = "accede_check_undone";
+const CHECK: &str = "accede_check_undone";
 
 /// The SQLSTATE that [`CHECK`] raises.
 const WAS_UNDONE: &str = "AC002";
@@ -111,8 +111,7 @@ async fn records(pool: &AtPool, check: &Check) -> Result<Vec<Record>, sqlx::Erro
     let [unassigned, running, _] = arguments(check);
     let query = format!(
         "SET LOCAL enable_seqscan = off; SET LOCAL jit = off;
-         SELECT xid, undone_by, row_keys, (SELECT written_by FROM (SELECT u.*) own)
-         FROM undo_log u, (SELECT NULL::bigint AS written_by) before_migration_0012 WHERE xid = ANY (ARRAY(
+         SELECT xid, undone_by, row_keys, written_by FROM undo_log WHERE xid = ANY (ARRAY(
            SELECT xid FROM undo_log WHERE row_keys IS NOT NULL AND ({})
              AND (undone_by = ANY ('{running}') OR undone_by >= {unassigned}
                AND undone_by < pg_catalog.pg_snapshot_xmax(pg_catalog.pg_current_snapshot())::text::bigint)))",
@@ -158,9 +157,6 @@ impl Branch {
         locks: &RowLocks,
         has_record: bool,
     ) -> Result<(), Error> {
-        if !self.own.tracks_undos {
-            return Ok(());
-        }
         let mut checks = pool.first_reads().checks(self.xid, &mut self.basis, locks);
         if has_record && !self.own.keeps_snapshot && !self.basis.spans_wait {
             self.own.check = checks.pop();

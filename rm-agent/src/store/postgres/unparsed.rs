@@ -45,10 +45,6 @@ impl AtConnection {
             }
         }
         self.settle(&keys, Wait::Block).await?;
-        // Without migration 0008, of which the pool warns, undo records list no keys or tables.
-        if !self.own_branch().own.tracks_undos {
-            return Ok(());
-        }
         let mut hashes: Vec<i64> = keys.exclusive.iter().map(|key| hash(key)).collect();
         if has_unknown {
             hashes.extend(self.wait_for_tables(statement.sql.as_str()).await?);

@@ -86,18 +86,6 @@ pub(crate) async fn check(url: &str) -> Result<(), Error> {
     checked
 }
 
-/// Recognizes each release by an object that its migrations added.
-pub(crate) async fn outdated_migration(url: &str) -> Result<Option<i64>, Error> {
-    const QUERY: &str = "
-SELECT CASE WHEN MAX(name = 'accede_outbox_checks') THEN NULL
-            WHEN MAX(name = 'accede_lease') THEN 5 ELSE 2 END FROM sqlite_schema";
-    let pool = connect(options(url)?).await?;
-    let row = sqlx::raw_sql(QUERY).fetch_one(&pool).await;
-    pool.close().await;
-    row.and_then(|row| row.try_get(0))
-        .map_err(Error::database("checking the migrations"))
-}
-
 /// Reports which kinds of statement AT supports on each table.
 pub(crate) async fn tables(url: &str) -> Result<Vec<TableSupport>, Error> {
     let pool = connect(options(url)?).await?;

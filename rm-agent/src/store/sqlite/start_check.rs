@@ -30,7 +30,6 @@ const FENCE_COLUMNS: &[(&str, &str, &str, i64, bool)] = &[
     ("accede_fence", "status", "INTEGER", 0, true),
     ("accede_fence", "resource", "TEXT", 0, true),
     ("accede_fence", "created", "INTEGER", 0, true),
-    // Older versions created the table without this column.
     ("accede_fence", "payload", "BLOB", 0, false),
 ];
 
@@ -39,7 +38,7 @@ pub(crate) async fn check(pool: &SqlitePool) -> Result<(), Error> {
     in_time(check_all(pool)).await
 }
 
-/// Checks the table of fences, which databases created by older versions do not have.
+/// Checks the table of fences.
 pub(crate) async fn check_fences(pool: &SqlitePool) -> Result<(), Error> {
     in_time(check_columns(pool, FENCE_COLUMNS)).await
 }
@@ -65,7 +64,10 @@ fn read(row: &SqliteRow) -> Result<OwnColumn, sqlx::Error> {
 async fn check_all(pool: &SqlitePool) -> Result<(), Error> {
     check_settings(pool).await?;
     check_columns(pool, COLUMNS).await?;
-    check_version(pool).await
+    check_version(pool).await?;
+    let newest = sqlx::raw_sql("SELECT 1 FROM main.sqlite_schema WHERE name = 'accede_outbox_checks'");
+    let found = newest.fetch_all(pool).await.map_err(failed())?;
+    start_check::require_migration("0007", !found.is_empty())
 }
 
 async fn check_columns(

@@ -404,13 +404,13 @@ async fn skipped_row_is_recognized_under_settings_that_change_its_text() -> Resu
 }
 
 #[tokio::test]
-async fn capture_that_depends_on_settings_still_works_with_a_warning() -> Result<()> {
+async fn capture_that_depends_on_settings_is_refused() -> Result<()> {
     let f = Fixture::new().await?;
     f.client()
         .await?
         .ok(&["DROP FUNCTION accede_capture.pin_formats"])
         .await?;
-    let output = f.proxy(&[]).await?.process.output();
+    let output = f.spawn(&f.url, &[])?.refusal().await?;
     assert!(output.contains("earlier version"), "{output}");
     Ok(())
 }

@@ -37,4 +37,4 @@ mod tcc;
 mod three_phase;
 mod typed_urls;
 mod undo_wait;
-mod upgrade_steps;
+mod migrations;

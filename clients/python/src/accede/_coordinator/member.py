@@ -88,11 +88,6 @@ class Member:
             response = {"message": body[:200].decode(errors="replace").strip()}
         if status == 200 and _is_response_to(method, response):
             return response
-        if status == 404 and "/" in method and not response.get("refusal"):
-            raise CallError(
-                f"the coordinator at {self._address} does not have the call {method}; upgrade it",
-                passing=False,
-            )
         # Any other success comes from something else, so another address may do better.
         passing = status >= 500 or status in (200, 429)
         if refusal := response.get("refusal"):

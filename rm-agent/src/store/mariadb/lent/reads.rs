@@ -39,7 +39,7 @@ impl Loan {
     /// # Errors
     /// If the agent's own connection fails.
     pub async fn inherit_snapshot(&mut self, xid: Xid, undos: i64) -> Result<(), sqlx::Error> {
-        if self.branch.is_none() && self.pool.undos().are_tracked().await? {
+        if self.branch.is_none() {
             let earlier = self.reads.take(Some(xid));
             let mut basis = earlier.unwrap_or_else(|| self.pool.first_reads().new_basis(Some(xid)));
             let both = basis

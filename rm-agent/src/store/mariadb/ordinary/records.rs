@@ -138,13 +138,9 @@ impl AtPool {
     }
 
     async fn read_open_records(&self, known: Listing) -> Result<Listing, sqlx::Error> {
-        // The index skips the markers of undone branches, which stay for a while.
-        let (indexed, row_keys) = match self.undos().are_tracked().await? {
-            true => (" AND undone_by IS NULL", "row_keys"),
-            false => ("", "NULL"),
-        };
         let open = format!("FROM undo_log WHERE log_status = {UNDOABLE}");
-        let list = format!("SELECT xid, branch_id {open}{indexed}");
+        // The index skips the markers of undone branches, which stay for a while.
+        let list = format!("SELECT xid, branch_id {open} AND undone_by IS NULL");
         let (mut listing, mut new) = (BTreeMap::new(), Vec::new());
         for row in self.undos().query(&list).await? {
             let (xid, branch) = (row.try_get(0)?, row.try_get(1)?);
@@ -156,7 +152,7 @@ impl AtPool {
         for new in new.chunks(RECORDS_PER_READ) {
             let keys = new.join(" OR ");
             let fetch =
-                format!("SELECT xid, branch_id, rollback_info, {row_keys} {open} AND ({keys})");
+                format!("SELECT xid, branch_id, rollback_info, row_keys {open} AND ({keys})");
             for row in self.undos().query(&fetch).await? {
                 // The rollback of a damaged record is stuck whatever happens to its rows.
                 let tables = UndoRecord::decode(row.try_get(2)?)

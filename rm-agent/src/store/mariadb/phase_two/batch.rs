@@ -63,6 +63,6 @@ async fn roll_back_inside(
         &mut RowWaits::new(),
     )
     .await?;
-    let commit = mark_undone(pool, pooled, &joined.branches).await?;
+    let commit = mark_undone(&joined.branches);
     Ok((joined.branches, commit))
 }

@@ -137,13 +137,8 @@ BEGIN
   RETURN pg_current_snapshot();
 END $$;
 
--- What earlier proxies call instead of start().
-CREATE OR REPLACE FUNCTION accede_capture.join(xid text, lock_timeout_ms integer)
-RETURNS integer LANGUAGE plpgsql AS $$
-BEGIN
-  PERFORM accede_capture.start(xid, lock_timeout_ms, true), set_config('accede.started', '', true);
-  RETURN pg_backend_pid();
-END $$;
+-- Earlier versions had this.
+DROP FUNCTION IF EXISTS accede_capture.join(text, integer);
 
 -- The proxy's take(), which first runs the deferred triggers. If the proxy has seen no change, its
 -- COMMIT is already on the way, so anything to report is raised as an error.
@@ -219,5 +214,5 @@ EXCEPTION WHEN invalid_cursor_name THEN
 END $$;
 
 GRANT EXECUTE ON FUNCTION accede_capture.skipped, accede_capture.notes, accede_capture.take, accede_capture.start,
-  accede_capture.join, accede_capture.collect, accede_capture.collect_known, accede_capture.skips,
+  accede_capture.collect, accede_capture.collect_known, accede_capture.skips,
   accede_capture.release TO PUBLIC;

@@ -10,7 +10,7 @@ use crate::{
     store::postgres::{AtPool, plan::lacks_capture},
 };
 
-/// A table's oid, and a fingerprint of its definition. The capture of an earlier version gives 0.
+/// A table's oid, and a fingerprint of its definition.
 pub(in crate::store::postgres) type TableId = (u32, i64);
 
 /// The capture's report of the writes of a local transaction.

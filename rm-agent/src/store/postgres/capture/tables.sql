@@ -91,7 +91,7 @@ BEGIN
   END LOOP;
 END $$;
 
--- Older agents accept a table only if exactly three triggers whose names start with accede_capture_
+-- Agents accept a table only if exactly three triggers whose names start with accede_capture_
 -- are ENABLE ALWAYS.
 CREATE OR REPLACE FUNCTION accede_capture.install(name regclass) RETURNS void LANGUAGE plpgsql AS $$
 DECLARE
@@ -121,7 +121,7 @@ BEGIN
   LOOP
     PERFORM accede_capture.claim(name, 'accede_capture_' || event);
     -- The table is a constant because tableoid can be 0 in a condition. The trigger's function
-    -- never runs; it is one that older agents accept.
+    -- never runs.
     EXECUTE format($sql$
       CREATE OR REPLACE TRIGGER accede_capture_%2$s AFTER %2$s ON %1$s FOR EACH ROW
       WHEN ((current_setting('accede.xid', true) <> '' OR current_setting('accede.started', true) <> '')

@@ -131,26 +131,25 @@ async fn read_index(
 ) -> Result<(), sqlx::Error> {
     let first = &parts[0];
     let mut depends_on = positions(table, &first.try_get::<Vec<String>, _>(3)?)?;
-    let formerly_whole: bool = first.try_get(4)?;
     let mut own_kinds = Vec::new();
     let (mut columns, mut locked) = (Vec::new(), Vec::new());
     for (number, part) in parts.iter().enumerate() {
-        let column: Option<String> = part.try_get(5)?;
+        let column: Option<String> = part.try_get(4)?;
         let column = column.map(|name| positions(table, &[name])).transpose()?;
         let column = column.map(|found| found[0]);
         columns.extend(column);
         // In an exclusion constraint, only the parts compared for equality can rule out a conflict.
-        if !part.try_get::<bool, _>(7)? {
+        if !part.try_get::<bool, _>(6)? {
             continue;
         }
-        let expression: String = part.try_get(6)?;
+        let expression: String = part.try_get(5)?;
         // An index may have another collation than its column, and treat more values as equal.
-        let compares_otherwise: bool = part.try_get(9)?;
+        let compares_otherwise: bool = part.try_get(8)?;
         let kind = match column {
             Some(column) if !compares_otherwise => &kinds[column],
             _ => {
                 if own_kinds.is_empty() {
-                    own_kinds = read_kinds(connection, part.try_get(8)?).await?;
+                    own_kinds = read_kinds(connection, part.try_get(7)?).await?;
                 }
                 let kind = own_kinds.get(number).map(|(_, kind)| kind);
                 kind.ok_or_else(|| sqlx::Error::ColumnNotFound(expression.clone()))?
@@ -158,12 +157,10 @@ async fn read_index(
         };
         locked.push(kind.lock_position(table, column, &expression));
     }
-    let has_unknown_equality =
-        |column: &usize| table.columns[*column].equality == Equality::Unknown;
     let is_primary: bool = first.try_get(1)?;
-    if is_primary || first.try_get(10)? {
+    if is_primary || first.try_get(9)? {
         if locked != columns {
-            let is_temporal: bool = first.try_get(11)?;
+            let is_temporal: bool = first.try_get(10)?;
             table.key_lock.clone_from(&locked);
             table
                 .key_lock
@@ -174,18 +171,9 @@ async fn read_index(
     if is_primary {
         return Ok(());
     }
-    let legacy_columns = if formerly_whole {
-        Some(Vec::new())
-    } else {
-        columns
-            .iter()
-            .any(has_unknown_equality)
-            .then(|| columns.clone())
-    };
     depends_on.retain(|column| !locked.contains(column));
     table.unique.push(UniqueIndex {
         name: first.try_get::<String, _>(0)?.into(),
-        legacy_columns: legacy_columns.filter(|legacy_columns| *legacy_columns != locked),
         columns: locked,
         depends_on,
         nulls_are_equal: first.try_get(2)?,
@@ -320,11 +308,6 @@ SELECT x.relname::text, i.indisprimary,
                                  AND d.objid = i.indexrelid
                                  AND d.refclassid = 'pg_catalog.pg_class'::regclass
                                  AND d.refobjid = i.indrelid AND d.refobjsubid = c.attnum))),
-       i.indexprs IS NOT NULL OR i.indisexclusion
-       OR EXISTS (SELECT FROM unnest(i.indcollation) u(id)
-                  JOIN pg_catalog.pg_collation l ON l.oid = u.id WHERE NOT l.collisdeterministic)
-       OR EXISTS (SELECT FROM unnest(i.indclass) u(id)
-                  JOIN pg_catalog.pg_opclass o ON o.oid = u.id WHERE NOT o.opcdefault),
        (SELECT c.attname::text FROM pg_catalog.pg_attribute c
         WHERE k.num > 0 AND c.attrelid = i.indrelid AND c.attnum = k.num),
        pg_catalog.pg_get_indexdef(i.indexrelid, k.part::int, false),

@@ -237,12 +237,7 @@ impl<'a> Local<'a> {
             return connection.ask(&commit).await.map(drop).map_err(committing);
         };
         let schema = &self.facts().await?.schema;
-        let keys = self
-            .branch
-            .own
-            .row_keys
-            .take()
-            .unwrap_or_else(|| "{}".to_owned());
+        let keys = std::mem::take(&mut self.branch.own.row_keys);
         // Cancelling is safe: dropping a branch's registration withdraws it from the coordinator.
         let register = async {
             Ok(match early {

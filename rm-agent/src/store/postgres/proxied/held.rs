@@ -23,7 +23,7 @@ use crate::{
 /// Who holds a transaction's branch in this database.
 pub type Hold = held::Hold<HeldBranch>;
 
-/// The body of the function `accede_await_writers`, for a database that lacks it.
+/// The body of the function `accede_await_writers`, for a database in which not every role may call it.
 #[must_use]
 pub fn wait_block() -> &'static str {
     let migration = include_str!("../../../../migrations/postgres/0013_accede_await_writers.sql");

@@ -33,7 +33,7 @@ impl Proxied {
         snapshot: Option<&str>,
     ) -> Option<Request> {
         let facts = self.facts.get()?;
-        if !facts.has_shortcut || self.refused.has(label) {
+        if self.refused.has(label) {
             return None;
         }
         let (mut words, mut bytes_left) = (BTreeSet::new(), limits::SHORTCUT_TEXT_BYTES);
@@ -63,7 +63,7 @@ impl Proxied {
     /// A statement that fails if a transaction under `xid` has done more than read, as through a view,
     /// or `None` if it would probably fail.
     pub fn shortcut_for_reads(&self, xid: Xid) -> Option<Request> {
-        if !self.facts.get()?.has_shortcut || self.refused.has(READS_LABEL) {
+        if !self.facts.initialized() || self.refused.has(READS_LABEL) {
             return None;
         }
         // An INSERT that skips its row gets no transaction id.
@@ -90,7 +90,7 @@ impl Local<'_> {
         label: u64,
     ) -> Result<bool, Error> {
         let (proxied, keys) = (self.proxied, &self.branch.basis.keys);
-        let Some(facts) = proxied.facts.get().filter(|facts| facts.has_shortcut) else {
+        let Some(facts) = proxied.facts.get() else {
             return Ok(false);
         };
         if keys.is_empty() || keys.len() > limits::SHORTCUT_KEYS || proxied.refused.has(label) {

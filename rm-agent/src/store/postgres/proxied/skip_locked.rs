@@ -18,7 +18,6 @@ impl Proxied {
         let records = Records {
             pool: &self.pool,
             run: |query| self.read_records(query),
-            lists_tables: true,
             has_checkpoint: self.has_checkpoint(),
         };
         let filters = records.skip_filters(sql, xid).await?;

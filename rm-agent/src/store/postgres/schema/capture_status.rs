@@ -9,7 +9,7 @@ use crate::{
     error::Error,
     schema::{CaptureStatus, KeptKey},
     store::postgres::{
-        capture::{Setup, install::WRAPPERS, outdated},
+        capture::{Setup, install::WRAPPERS},
         pooler::BEGIN_AND_DEALLOCATE,
     },
 };
@@ -36,7 +36,6 @@ ORDER BY 2, 1";
 pub(super) async fn read(pool: &PgPool) -> Result<CaptureStatus, Error> {
     let read = async {
         let (problem, kept) = problem_and_kept_tables(pool).await?;
-        let problem = problem.or(outdated(pool).await?.map(String::from));
         let kept_keys = kept_keys(pool, &kept.unwrap_or_default()).await?;
         Ok(CaptureStatus { problem, kept_keys })
     };
@@ -54,7 +53,7 @@ pub(super) async fn problem_and_kept_tables(
              'the schema accede_capture is missing, as it is after a dump of other schemas' END
            WHEN n.nspacl IS NULL OR NOT readable THEN
              'the grants of the schema accede_capture are missing, as they are after a dump without privileges'
-           WHEN NOT EXISTS (SELECT FROM pg_catalog.pg_proc WHERE proname = 'recorder' AND pronamespace = n.oid)
+           WHEN NOT EXISTS (SELECT FROM pg_catalog.pg_proc WHERE proname = 'pin_formats' AND pronamespace = n.oid)
              THEN 'the capture is that of an earlier version' END,
            coalesce(readable, n.oid IS NOT NULL OR NOT EXISTS (SELECT {WRAPPERS}))
          FROM (SELECT) one LEFT JOIN pg_catalog.pg_namespace n ON n.nspname = 'accede_capture'

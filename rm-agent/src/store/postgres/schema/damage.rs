@@ -120,13 +120,9 @@ pub(super) async fn check(pool: &PgPool) -> Result<(), Error> {
 }
 
 /// Whether `undo_log` has lost the trigger that migration 0008 creates; running the migration again
-/// restores it. A table without that migration's columns has merely not been upgraded yet.
+/// restores it.
 fn has_lost_undo_trigger(table: &FoundTable) -> bool {
     table.name == "undo_log"
-        && table
-            .columns
-            .iter()
-            .any(|column| column.name == "undone_by")
         && !table.triggers.iter().any(|name| name == UNDO_TRIGGER)
 }
 

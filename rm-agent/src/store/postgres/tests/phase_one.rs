@@ -276,19 +276,12 @@ async fn branch_commit_forces_synchronous_commit_on() {
     assert_eq!(f.dump("seen").await, ["(on)"]);
 }
 
-/// The application may be upgraded before its database.
+/// Releases before migration 0008 wrote no keys, and migrations rewrite no record.
 #[tokio::test]
-async fn a_database_without_migration_0008_takes_branches_and_undoes_them() {
-    let f = Fixture::new(
-        "CREATE TABLE t (id int PRIMARY KEY, n int); INSERT INTO t VALUES (1, 1);
-         DROP FUNCTION accede_check_undone, accede_note_undone CASCADE;
-         ALTER TABLE undo_log DROP row_keys, DROP undone_by",
-    )
-    .await;
-    let statements = ["SELECT n FROM t", "UPDATE t SET n = 2"];
-    f.branch(xid(1), &statements).await.expect("commits");
-    crate::schema::create(&f.url).await.expect("upgrades");
-    f.branch(xid(1), &statements[..1]).await.expect("commits");
+async fn a_record_from_before_migration_0008_is_undone() {
+    let f = Fixture::new("CREATE TABLE t (id int PRIMARY KEY, n int); INSERT INTO t VALUES (1, 1)").await;
+    f.branch(xid(1), &["UPDATE t SET n = 2"]).await.expect("commits");
+    f.execute("UPDATE undo_log SET row_keys = NULL, written_by = NULL").await;
     f.roll_back(xid(1), 1).await.expect("undone");
     assert_eq!(f.number("SELECT n::int8 FROM t").await, 1);
 }

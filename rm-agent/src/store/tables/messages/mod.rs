@@ -64,7 +64,7 @@ impl RowKey {
 pub(crate) trait MessageTables:
     Outbox + Inbox + Leases + Parked + Positions + Unsettled
 {
-    /// Whether the table exists. Databases from older versions lack some tables.
+    /// Whether the table exists. On MariaDB and MySQL, a role without privileges on it does not see it.
     async fn has(&self, table: &'static str) -> DbResult<bool>;
 
     /// The number of messages in `accede_outbox` or `accede_parked`, and the age of the first

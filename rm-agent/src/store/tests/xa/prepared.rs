@@ -225,9 +225,6 @@ pub(in crate::store::tests) async fn xa_requires_a_bound_cluster_and_the_fence_t
     for part in ["accede_fence", "accede schema create"] {
         assert!(error.to_string().contains(part), "{error}");
     }
-    let age = Duration::ZERO;
-    let found = ledger::leftovers(f.pool.phase_two(), Ledger::FENCES, age, None, 9);
-    assert!(found.await.expect("none").is_empty());
 }
 
 pub(in crate::store::tests) async fn fences_of_ended_xa_branches_are_purged<DB: Server>() {
