@@ -37,8 +37,8 @@ impl Classifier {
         }
     }
 
-    /// Classifies a text. Also returns whether it writes after RESET ALL, which lifts
-    /// `SET LOCAL accede.xid = required`.
+    /// Classifies a text. Also returns whether it could evade the requirement of an XID: RESET ALL
+    /// lifts `SET LOCAL accede.xid = required`, and CLOSE ALL ends the watch for destroyed rows.
     pub(crate) fn read(&self, sql: &[u8]) -> (Statement, bool) {
         self.known.get_or_read(sql, || read(sql, self.mode))
     }
@@ -50,15 +50,19 @@ pub fn classify(sql: &[u8], mode: Mode) -> Statement {
     read(sql, mode).0
 }
 
-/// Cuts a text before and after each statement that begins or ends a transaction, or a part of one.
+/// Cuts a text before and after each statement that begins, sets up or ends a transaction, or a part
+/// of one.
 pub(crate) fn split_script(sql: &Bytes) -> Vec<Bytes> {
-    let stands_alone = |part: &Part| {
-        matches!(
-            part.like.kind,
-            Kind::Begin(_) | Kind::End { .. } | Kind::RollbackTo(_)
-        )
-    };
     let statements = crate::split(sql, false);
+    let has_block = statements
+        .iter()
+        .any(|it| matches!(it.like.kind, Kind::Begin(_)));
+    let stands_alone = |part: &Part| match part.like.kind {
+        Kind::Begin(_) | Kind::End { .. } | Kind::RollbackTo(_) => true,
+        // On its own, it has no effect outside a block.
+        Kind::SetTransaction(_) => has_block,
+        _ => false,
+    };
     let parts = statements.chunk_by(|one, next| !stands_alone(one) && !stands_alone(next));
     let text = |part: &[Part]| sql.slice(part[0].span.start..part[part.len() - 1].span.end);
     parts.map(text).collect()
@@ -66,7 +70,7 @@ pub(crate) fn split_script(sql: &Bytes) -> Vec<Bytes> {
 
 fn read(sql: &[u8], mode: Mode) -> (Statement, bool) {
     let sql = String::from_utf8_lossy(sql);
-    let (mut is_reset, mut evades_required) = (false, false);
+    let (mut is_reset, mut may_destroy, mut evades_required) = (false, false, false);
     let (mut whole, mut writes, mut only_reads) = (None, false, true);
     let is_readable = statements::for_each(&sql, |statement| {
         let tokens = statement.tokens();
@@ -74,6 +78,8 @@ fn read(sql: &[u8], mode: Mode) -> (Statement, bool) {
         writes |= is_write;
         evades_required |= is_reset && (is_write || tokens.is(0, "copy execute"));
         is_reset |= tokens.is(0, "reset") && tokens.is(1, "all");
+        evades_required |= may_destroy && tokens.is(0, "close") && tokens.is(1, "all");
+        may_destroy |= tokens.is(0, "truncate drop alter call do");
         only_reads &= statement.keywords.only_reads;
         let next = classify_one(&statement, mode);
         whole = Some(match whole.take() {
@@ -305,7 +311,9 @@ fn combine(first: Statement, second: Statement) -> Statement {
         (Outside { refusal, then }, second) => outside(refusal, combine(*then, second)),
         (first, Outside { refusal, then }) => outside(refusal, combine(first, *then)),
         (Isolated(level, first), second) => match combine(*first, second) {
-            work @ (Work | Search(_) | Copy | Neutral) => Isolated(level, work.into()),
+            work @ (Work | Search(_) | Copy | Irreversible(_) | Neutral) => {
+                Isolated(level, work.into())
+            }
             other => other,
         },
         (Neutral, isolated @ Isolated(..)) => isolated,

@@ -30,6 +30,8 @@ struct Sql<'a> {
     shared: &'a Shared,
     /// Whether the client is connected to the database that the proxy's agent serves.
     is_own_database: bool,
+    /// The proxy or the connection's own options refuse unmarked writes.
+    refuses_unmarked: bool,
     writer: Writer,
     tracker: Arc<Tracker>,
 }
@@ -101,7 +103,7 @@ impl Rules for Sql<'_> {
     }
 
     fn requires_xid(&self) -> bool {
-        self.shared.requires_transaction && self.is_own_database
+        self.refuses_unmarked && self.is_own_database
     }
 
     fn is_captured(&self) -> bool {
@@ -200,6 +202,8 @@ impl<'a> Relay<'a> {
             tracker: Arc::clone(&tracker),
             shared,
             is_own_database: database == shared.upstream.database().as_bytes(),
+            refuses_unmarked: shared.requires_transaction
+                || accede_proxy_wire::startup::requires_xid(startup),
             writer: Writer::of_startup(startup, shared.requires_transaction),
         };
         Self {

@@ -79,7 +79,7 @@ pub enum Error {
          transaction, start its task with `spawn_in_transaction` or `carry`, cover its route with \
          `accede.layer()` (in axum, routes added after `.layer(…)` are not covered), and call that \
          route through `accede.http(…)` or StrictGrpcXid. Otherwise wrap it in `job`, or in `local` \
-         if it must survive a rollback or its pool has `require_transaction()`",
+         if it must survive a rollback, runs in `suspend`, or its pool has `require_transaction()`",
         .table.as_ref().map(|table| format!("the table {table} in ")).unwrap_or_default()
     )]
     WriteOutsideTransaction {

@@ -330,10 +330,10 @@ pub fn job<F: Future>(future: F) -> impl Future<Output = F::Output> {
     let of_caller = stored();
     lazy(move |_| {
         // The two differ in `tokio::spawn(job(…))` and in `transaction.scope(job(…))`, and neither may
-        // drop its transaction.
-        let context = match stored() {
-            Some(here) if here.is_inside() => Some(here),
-            here => of_caller.or(here),
+        // drop its transaction. In `local(job(…))`, the caller has left it on purpose.
+        let context = match waiting_xid() {
+            Some(_) => stored(),
+            None => of_caller.or(stored()),
         };
         let local = TransactionContext::outside(None, Local::Chosen);
         scope(context.or(Some(local)), future)
@@ -435,6 +435,7 @@ mod tests {
         assert_eq!(scope(inside, job(seen())).await, joined);
         scope(inside, async {
             assert_eq!(job(seen()).await, joined);
+            assert_eq!(local(job(seen())).await, (None, true));
             assert_eq!(tokio::spawn(job(seen())).await.expect("no panic"), joined);
         })
         .await;

@@ -170,9 +170,10 @@ fn classify(statement: &mut Scanned<'_>, text: Bytes) -> Sql {
     let mut sql = Sql {
         text,
         access,
-        may_drop_rows: tokens.is(0, "drop alter")
-            && !tokens.is(1, "database subscription")
-            && !is_standalone(statement),
+        may_drop_rows: is_filled
+            || tokens.is(0, "drop alter")
+                && !tokens.is(1, "database subscription")
+                && !is_standalone(statement),
         refusal: (!effects.emptied_tables.is_empty()).then(|| refusal(emptied)),
         unpreparable: is_temporary
             .then_some("a temporary table")

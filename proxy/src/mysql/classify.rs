@@ -140,6 +140,7 @@ impl Kind {
             "TRUNCATE",
             "BEGIN",
             "SET STATEMENT",
+            "ANALYZE of a write",
             // MariaDB's compound statements.
             "CASE",
             "DECLARE",
@@ -154,7 +155,12 @@ impl Kind {
 }
 
 /// The first word of a text that need not be well formed, also inside an executable comment.
-pub(super) fn first_word(mut sql: &[u8]) -> &str {
+pub(super) fn first_word(sql: &[u8]) -> &str {
+    let mut words = from_first_word(sql).split(|byte| !byte.is_ascii_alphabetic());
+    str::from_utf8(words.next().unwrap_or_default()).unwrap_or_default()
+}
+
+fn from_first_word(mut sql: &[u8]) -> &[u8] {
     let after = |text: &[u8], end: &[u8]| {
         let found = text.windows(end.len()).position(|window| window == end);
         found.map_or(text.len(), |at| at + end.len())
@@ -165,14 +171,9 @@ pub(super) fn first_word(mut sql: &[u8]) -> &str {
             [b'/', b'*', rest @ ..] => &rest[after(rest, b"*/")..],
             [b'#', rest @ ..] | [b'-', b'-', rest @ ..] => &rest[after(rest, b"\n")..],
             [first, rest @ ..] if !first.is_ascii_alphabetic() => rest,
-            _ => break,
+            _ => return sql,
         };
     }
-    let length = sql
-        .iter()
-        .take_while(|byte| byte.is_ascii_alphabetic())
-        .count();
-    str::from_utf8(&sql[..length]).unwrap_or_default()
 }
 
 #[derive(Clone, Debug)]
@@ -267,6 +268,21 @@ fn dropped(items: &[Item<'_>]) -> Option<Dropped> {
     }
 }
 
+/// Like [`dropped`], for a text that cannot be read, as because of a dump's executable comments.
+pub(super) fn may_destroy_rows(sql: &[u8]) -> bool {
+    let words = from_first_word(sql).split(|byte| !byte.is_ascii_alphabetic());
+    // The M of `/*M!` is no word.
+    let words = words.filter(|word| word.len() > 1).take(4);
+    let words = Vec::from_iter(words.map(<[u8]>::to_ascii_uppercase));
+    match Vec::from_iter(words.iter().map(Vec::as_slice))[..] {
+        [b"ALTER" | b"ANALYZE", ..] => true,
+        [b"DROP", kind, ..] | [b"CREATE", b"OR", b"REPLACE", kind] => {
+            matches!(kind, b"TABLE" | b"TABLES" | b"DATABASE" | b"SCHEMA")
+        }
+        _ => false,
+    }
+}
+
 /// Splits off the prefix by which MariaDB's drivers give a statement a timeout or a row limit.
 fn split_limits<'i, 'a>(items: &'i [Item<'a>]) -> Option<(Vec<Limit>, &'i [Item<'a>])> {
     let [set, statement, rest @ ..] = items else {
@@ -329,6 +345,14 @@ fn kind(items: &[Item<'_>], end: usize) -> Kind {
         "ROLLBACK" if is(after_work, &["to"]) => Kind::Savepoint,
         "START" | "COMMIT" | "ROLLBACK" => Kind::Other(format!("this form of {word}")),
         "SAVEPOINT" | "RELEASE" => Kind::Savepoint,
+        // MariaDB runs the statement that it analyzes. `FORMAT = JSON` may precede that.
+        "ANALYZE"
+            if [1, 4]
+                .into_iter()
+                .any(|at| is(at, &["insert", "replace", "update", "delete"])) =>
+        {
+            Kind::Other("ANALYZE of a write".to_owned())
+        }
         "DO" if items.len() > 1 => Kind::Set(Set {
             expressions: std::iter::once(items[1].span.start..end).collect(),
             ..Set::default()

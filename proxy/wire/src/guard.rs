@@ -17,7 +17,7 @@ pub const REFUSE_WRITES: &str = "DO $$ DECLARE written name; BEGIN
 /// see the locks and the tables of that later moment.
 pub const WATCH_TABLES: &str = "DO $$ DECLARE destroyed refcursor := 'accede_destroyed'; BEGIN
     IF NOT EXISTS (SELECT FROM pg_catalog.pg_cursors WHERE name = 'accede_destroyed') THEN
-      OPEN destroyed FOR
+      OPEN destroyed SCROLL FOR
       WITH locked AS MATERIALIZED (
         SELECT relation FROM pg_catalog.pg_locks
         WHERE pid = pg_catalog.pg_backend_pid() AND mode = 'AccessExclusiveLock')
@@ -30,12 +30,13 @@ pub const WATCH_TABLES: &str = "DO $$ DECLARE destroyed refcursor := 'accede_des
                           AND pg_catalog.has_column_privilege(relation, a.attnum, 'SELECT') IS NULL));
     END IF; END $$";
 
-/// Fails if the transaction has destroyed rows since [`WATCH_TABLES`], and ends the watch.
+/// Fails if the transaction has destroyed rows since [`WATCH_TABLES`], and ends the watch. It
+/// fails again after a rollback to a later savepoint.
 pub const REFUSE_DESTRUCTION: &str = "DO $$
     DECLARE destroyed refcursor := 'accede_destroyed'; written name; BEGIN
     IF EXISTS (SELECT FROM pg_catalog.pg_cursors WHERE name = 'accede_destroyed') THEN
       IF pg_catalog.pg_current_xact_id_if_assigned() IS NOT NULL THEN
-        FETCH destroyed INTO written;
+        FETCH FIRST FROM destroyed INTO written;
         IF FOUND THEN RAISE syntax_error USING MESSAGE = 'accede proxy refused a write', TABLE = written; END IF;
       END IF;
       CLOSE destroyed;

@@ -8,8 +8,8 @@ use crate::{ErrorResponse, codes};
 pub const MAX_MESSAGE_BYTES: usize = 1 << 30;
 
 /// The longest statement under an XID, where the whole text is read before it is forwarded. On
-/// MySQL and MariaDB, the limit also applies to prepared texts, under `'local'`, and with
-/// `--require-transaction` to all statements.
+/// MySQL and MariaDB, the limit also applies to prepared texts, under `'local'`, and to all statements
+/// unless unmarked writes are let through.
 pub const MAX_STATEMENT_BYTES: usize = 64 << 20;
 
 /// How much of any other message is read before it is forwarded. The rest is streamed.

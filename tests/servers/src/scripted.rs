@@ -9,7 +9,8 @@ use std::{net::SocketAddr, pin::Pin, time::Duration};
 
 use accede_proto::v1::{
     Attached, BranchBlocked, BranchDone, BranchDoomed, BranchEvent, BranchRequest, BranchWithdrawn,
-    CheckRowLocks, DatabaseReport, DatabaseVerdict, Empty, LocksFree, MoveDatabaseRequest, OpenBranchSession, Refusal, RegisterBranch, Registered,
+    CheckRowLocks, DatabaseReport, DatabaseVerdict, Empty, LocksFree, LogPosition,
+    MoveDatabaseRequest, OpenBranchSession, Refusal, RegisterBranch, Registered,
     branch_event::Body,
     branch_request::Body as RequestBody,
     branches_server::{Branches, BranchesServer},
@@ -170,8 +171,21 @@ struct AcceptsDatabases;
 
 #[tonic::async_trait]
 impl Databases for AcceptsDatabases {
-    async fn report(&self, _: Request<DatabaseReport>) -> Result<Response<DatabaseVerdict>, Status> {
-        Ok(Response::new(DatabaseVerdict::default()))
+    async fn report(
+        &self,
+        report: Request<DatabaseReport>,
+    ) -> Result<Response<DatabaseVerdict>, Status> {
+        // A verdict starts a search for leftovers, which the tests with fake databases do not expect.
+        if report.get_ref().place.is_none() {
+            return Err(Status::unavailable(
+                "only a database on a server gets a verdict",
+            ));
+        }
+        let position = Some(LogPosition::default());
+        Ok(Response::new(DatabaseVerdict {
+            position,
+            refusal: None,
+        }))
     }
 
     async fn r#move(&self, _: Request<MoveDatabaseRequest>) -> Result<Response<Empty>, Status> {

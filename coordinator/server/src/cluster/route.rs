@@ -100,9 +100,7 @@ pub(crate) async fn route(
     match (kind, leader) {
         // The leader advertises the same address as this member, as behind a shared load balancer.
         // A redirect could lead back here, so forward the session instead.
-        (Kind::Session, Leader::At(leader))
-            if can_forward && leader.address == peers.address() =>
-        {
+        (Kind::Session, Leader::At(leader)) if can_forward && leader.address == peers.address() => {
             forwarder.forward_session(request, &leader).await
         }
         // Redirect the session: this follower's handler refuses the opening frame, and a response

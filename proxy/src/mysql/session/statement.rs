@@ -22,7 +22,7 @@ use crate::{
     long_text::reading,
     mysql::{
         Served,
-        classify::{Dropped, Kind, Piece, Set, classify, first_word},
+        classify::{Dropped, Kind, Piece, Set, classify, first_word, may_destroy_rows},
         failure::Failure,
         link::query_command,
     },
@@ -199,9 +199,7 @@ impl Session<'_> {
         };
         let first_write = match &pieces {
             Some(pieces) => pieces.iter().find(is_write).map(|piece| piece.start),
-            // An executable comment, as in a dump, hides what the statement drops.
-            None => matches!(&first, Kind::Other(word) if word == "DROP" || word == "ALTER")
-                .then_some(0),
+            None => may_destroy_rows(sql).then_some(0),
         };
         let kinds: Vec<_> = match pieces {
             Some(pieces) => pieces.into_iter().map(|piece| piece.kind).collect(),

@@ -47,7 +47,7 @@ pub struct Sql {
     pub kind: Kind,
     /// What the statement does to rows.
     pub access: Access,
-    /// It is DDL that may drop a table or a column, and can run inside a transaction.
+    /// It is DDL that may drop a table or a column, or call a function, and can run inside a transaction.
     pub may_drop_rows: bool,
     /// Why the statement cannot run under an XID.
     pub refusal: Option<ErrorResponse>,

@@ -49,7 +49,9 @@ impl<R: Rules> Session<R> {
     /// Returns whether a commit was started.
     pub(super) fn start_commit(&mut self, trigger: Trigger) -> bool {
         let can_commit = self.transaction.status == Status::Open || trigger == Trigger::Doubts;
-        if can_commit && (self.is_checked() || self.transaction.watches_tables) {
+        // Leaving the plain scope has checked the tables already.
+        let is_watched = self.transaction.watches_tables && self.transaction.joined == Scope::Plain;
+        if can_commit && (self.is_checked() || is_watched) {
             self.open_commit(trigger, None);
         }
         self.commit.is_some()

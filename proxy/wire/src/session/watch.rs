@@ -1,6 +1,6 @@
 //! Keeps a transaction without an XID from destroying rows, which the capture does not see.
 
-use super::Session;
+use super::{Session, Status};
 use crate::{
     Rules,
     guard::{REFUSE_DESTRUCTION, WATCH_TABLES},
@@ -16,7 +16,9 @@ impl<R: Rules> Session<R> {
 
     /// Checks ahead of a client's message, after which the commit could not do so.
     pub(super) fn check_tables(&mut self, tag: u8) {
-        if self.transaction.watches_tables {
+        // A failed transaction would refuse the check, although it accepts an empty statement.
+        let has_failed = self.transaction.status == Status::Failed && self.is_up_to_date();
+        if self.transaction.watches_tables && !has_failed {
             self.send_ahead(REFUSE_DESTRUCTION, tag);
         }
     }

@@ -81,7 +81,9 @@ impl Undos {
     /// The undos that every later read sees.
     async fn snapshot(&self) -> Result<Snapshot, Error> {
         let count = self.count().await;
-        count.map(snapshot_after).map_err(Error::database("counting the undos"))
+        count
+            .map(snapshot_after)
+            .map_err(Error::database("counting the undos"))
     }
 
     /// A number of undos that every later read sees, and seldom fewer than there are.

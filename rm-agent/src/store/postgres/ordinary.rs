@@ -6,8 +6,8 @@
 use sqlx::{AssertSqlSafe, PgConnection, Postgres, Row as _, postgres::PgRow};
 
 use super::{
-    AtConnection, AtPool, Branch, Statement, Step, codes, connection::Session,
-    settings::Names, undecided, undone,
+    AtConnection, AtPool, Branch, Statement, Step, codes, connection::Session, settings::Names,
+    undecided, undone,
 };
 use crate::{
     at::postgres::{skim::has_word, timeouts::is_local_setting},

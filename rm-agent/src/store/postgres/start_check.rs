@@ -7,7 +7,9 @@ use super::capture;
 use crate::{
     at::advice::choose,
     error::Error,
-    store::pool::start_check::{check_version, failed, in_time, missing, require_migration, wrong_type},
+    store::pool::start_check::{
+        check_version, failed, in_time, missing, require_migration, wrong_type,
+    },
 };
 
 /// Every column that this library uses, and its type.

@@ -65,7 +65,8 @@ async fn check_all(pool: &SqlitePool) -> Result<(), Error> {
     check_settings(pool).await?;
     check_columns(pool, COLUMNS).await?;
     check_version(pool).await?;
-    let newest = sqlx::raw_sql("SELECT 1 FROM main.sqlite_schema WHERE name = 'accede_outbox_checks'");
+    let newest =
+        sqlx::raw_sql("SELECT 1 FROM main.sqlite_schema WHERE name = 'accede_outbox_checks'");
     let found = newest.fetch_all(pool).await.map_err(failed())?;
     start_check::require_migration("0007", !found.is_empty())
 }

@@ -150,6 +150,11 @@ async fn unmarked_job_destroys_no_rows_in_any_mode() -> Result<()> {
                 "stock",
             ),
             (&["BEGIN", "TRUNCATE stock", "CLOSE ALL", "COMMIT"], "stock"),
+            (&["TRUNCATE stock; CLOSE ALL"], ""),
+            (
+                &["CREATE TABLE new AS SELECT run('TRUNCATE stock')::text"],
+                "stock",
+            ),
             (
                 &[
                     "BEGIN",
@@ -185,6 +190,16 @@ async fn unmarked_job_destroys_no_rows_in_any_mode() -> Result<()> {
             "DROP INDEX CONCURRENTLY old.by_cents",
             "CREATE VIEW all_stock AS TABLE stock",
             "DROP VIEW all_stock",
+            "BEGIN; SET TRANSACTION ISOLATION LEVEL SERIALIZABLE, READ ONLY, DEFERRABLE; TABLE stock; COMMIT",
+            "BEGIN",
+            "SET TRANSACTION ISOLATION LEVEL SERIALIZABLE; CREATE TABLE new (id int)",
+            "ROLLBACK",
+            "BEGIN",
+            "SELECT run('')",
+            "SET accede.xid = 'local'",
+            "UPDATE stock SET count = count",
+            "COMMIT",
+            "SET accede.xid = ''",
         ];
         client.ok(&harmless).await?;
         let marked = [
@@ -195,6 +210,29 @@ async fn unmarked_job_destroys_no_rows_in_any_mode() -> Result<()> {
         proxy.marked_client().await?.ok(&marked).await?;
         assert_eq!(f.rows().await?, before, "{mode}");
         assert_eq!(f.number("SELECT cents FROM old.price").await?, 150);
+        // Only AT needs the capture.
+        schema::remove_capture(&f.url).await?;
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn pool_that_requires_an_xid_destroys_no_rows_during_the_adoption() -> Result<()> {
+    let f = Fixture::new().await?;
+    let before = f.rows().await?;
+    for mode in ["at", "xa", "held"] {
+        let proxy = f
+            .proxy(&["--mode", mode, "--require-transaction=false"])
+            .await?;
+        let required = "-c accede.xid=required";
+        let mut client = Client::connect(proxy.port, &proxy.database, required).await?;
+        for statement in ["TRUNCATE stock", TAKE] {
+            assert!(
+                client.ok(&[statement]).await.is_err(),
+                "{mode}: {statement}"
+            );
+        }
+        assert_eq!(f.rows().await?, before, "{mode}");
         // Only AT needs the capture.
         schema::remove_capture(&f.url).await?;
     }

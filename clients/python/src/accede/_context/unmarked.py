@@ -89,7 +89,7 @@ def warn_of_write() -> None:
 
 def _markers_of_ancestors() -> list[Path | None]:
     # Billiard is Celery's fork of `multiprocessing`. Another thread may be importing either.
-    standard, billiard = (sys.modules.get(f"{it}.process") for it in ("multiprocessing", "billiard"))
+    standard, billiard = map(sys.modules.get, ["multiprocessing.process", "billiard.process"])
     workers = (getattr(it, "_current_process", None) for it in (standard, billiard))
     markers = [marker for it in workers for marker in getattr(it, "_accede_markers", ())]
     if not markers and (parent := getattr(standard, "_parent_process", None)):

@@ -122,8 +122,7 @@ pub(super) async fn check(pool: &PgPool) -> Result<(), Error> {
 /// Whether `undo_log` has lost the trigger that migration 0008 creates; running the migration again
 /// restores it.
 fn has_lost_undo_trigger(table: &FoundTable) -> bool {
-    table.name == "undo_log"
-        && !table.triggers.iter().any(|name| name == UNDO_TRIGGER)
+    table.name == "undo_log" && !table.triggers.iter().any(|name| name == UNDO_TRIGGER)
 }
 
 /// The SQL that repairs Accede's damaged tables. It must run ahead of the migrations, in the same

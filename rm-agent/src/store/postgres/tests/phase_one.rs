@@ -279,9 +279,13 @@ async fn branch_commit_forces_synchronous_commit_on() {
 /// Releases before migration 0008 wrote no keys, and migrations rewrite no record.
 #[tokio::test]
 async fn a_record_from_before_migration_0008_is_undone() {
-    let f = Fixture::new("CREATE TABLE t (id int PRIMARY KEY, n int); INSERT INTO t VALUES (1, 1)").await;
-    f.branch(xid(1), &["UPDATE t SET n = 2"]).await.expect("commits");
-    f.execute("UPDATE undo_log SET row_keys = NULL, written_by = NULL").await;
+    let f = Fixture::new("CREATE TABLE t (id int PRIMARY KEY, n int); INSERT INTO t VALUES (1, 1)")
+        .await;
+    f.branch(xid(1), &["UPDATE t SET n = 2"])
+        .await
+        .expect("commits");
+    f.execute("UPDATE undo_log SET row_keys = NULL, written_by = NULL")
+        .await;
     f.roll_back(xid(1), 1).await.expect("undone");
     assert_eq!(f.number("SELECT n::int8 FROM t").await, 1);
 }

@@ -325,6 +325,7 @@ async fn writes_without_an_xid_are_refused() -> Result<()> {
             "CREATE TABLE t (a int, b int, KEY (b))",
             "ALTER TABLE t DROP INDEX b, ALTER b DROP DEFAULT",
             "CREATE TEMPORARY TABLE fresh AS SELECT 1; DROP TEMPORARY TABLE fresh",
+            "/*!50001 DROP VIEW IF EXISTS absent */",
         ])
         .await?;
     let drop_database = format!("DROP DATABASE {}", f.proxy.database);
@@ -336,6 +337,11 @@ async fn writes_without_an_xid_are_refused() -> Result<()> {
         ("IF 1 THEN DELETE FROM part; END IF", ""),
         ("DROP TABLE IF EXISTS part", "part"),
         ("/*!50001 DROP TABLE part */", ""),
+        (
+            "CREATE OR REPLACE TABLE part (id int) /*!50100 PARTITION BY HASH (id) */",
+            "",
+        ),
+        ("ANALYZE FORMAT = JSON DELETE FROM part", ""),
         ("CREATE OR REPLACE TABLE part (id int)", "part"),
         (
             "ALTER TABLE stock ADD a int, ADD b int, ADD c int, DROP count",
