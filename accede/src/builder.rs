@@ -136,7 +136,6 @@ impl<P> Builder<P> {
         let client = steps.fold(client, |client, configure| configure(client));
         let client = client.build()?;
 
-        accede_rm_agent::use_sqlx_errors();
         let has_agent = settings.has_agent || database.add.is_some();
         let mut agent = settings.agent.coordinator(&coordinator);
         if let Some(add) = database.add {

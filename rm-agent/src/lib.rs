@@ -49,14 +49,13 @@ pub use agent::{
     AgentLimits, AgentStatus, ResourceState, ResourceStatus, RmAgent, RmAgentBuilder,
     SessionLimits, SessionStatus,
 };
-pub use error::{Error, is_retryable, sqlx_form::use_sqlx_errors};
+pub use error::{Error, is_retryable};
 pub use global_lock::{global_lock, global_lock_within};
 #[doc(no_inline)]
 pub use postgres::*;
-pub use registrar::{
-    ColumnDelta, EscrowLock, LockKey, RefusalCode, Refused, Registered, Registrar, Registration,
-    RowCheck,
-};
+#[doc(hidden)]
+pub use registrar::{ColumnDelta, EscrowLock, LockKey, Registered, Registrar, Registration, RowCheck};
+pub use registrar::{RefusalCode, Refused};
 pub use retry::retry;
 /// The version of sqlx that this crate uses. Its macros, such as `query!`, look for `sqlx` in the
 /// application's own `Cargo.toml`, so depend on the same version there.
@@ -69,6 +68,7 @@ pub use store::tables::lease::Lease;
 /// Returns `public.stock (7)` for a primary key, and
 /// `public.users users_email_key ('ann@example.org')` for a value in a unique index. A key in an
 /// unknown format is returned as text if it is text, and in hex otherwise.
+#[doc(hidden)]
 #[must_use]
 pub fn describe_row_lock(key: &[u8]) -> String {
     at::lock_name::describe_row_lock(key)
@@ -89,9 +89,6 @@ pub mod mariadb {
         FencedTransaction, XaConnection, XaPool, XaTransaction,
     };
 }
-
-#[doc(no_inline)]
-pub use mariadb as mysql;
 
 /// AT on SQLite.
 pub mod sqlite {

@@ -178,12 +178,6 @@ impl TransactionClientBuilder {
         self
     }
 
-    /// The earlier name of [`rollback_patience`](Self::rollback_patience).
-    #[doc(hidden)]
-    pub fn roll_back_patience(self, patience: Duration) -> Self {
-        self.rollback_patience(patience)
-    }
-
     /// Sets the outcome timeout: how long `outcome` waits for a response. Defaults to
     /// [`limits::OUTCOME_PATIENCE`].
     pub fn outcome_patience(mut self, patience: Duration) -> Self {

@@ -272,12 +272,6 @@ impl GlobalTransaction {
         result
     }
 
-    /// The earlier name of [`rollback`](Self::rollback).
-    #[doc(hidden)]
-    pub async fn roll_back(self, reason: impl Into<String>) -> Result<RolledBack, RollBackError> {
-        self.rollback(reason).await
-    }
-
     async fn ask_to_roll_back(&mut self, reason: String) -> Result<RolledBack, RollBackError> {
         let xid = self.xid();
         if let Some(refusal) = self.refused.get() {

@@ -93,7 +93,7 @@ async fn errors_have_the_forms_that_sqlx_gives_them() -> Result<()> {
     global.scope(insert(&pool, "sea")).await?;
     let mut tx = local(pool.begin()).await?;
     tx.execute("SELECT * FROM booking").await?;
-    global.roll_back("declined").await?;
+    global.rollback("declined").await?;
     let is_undone = async || rooms(&pool).await.ok()?.is_empty().then_some(());
     eventually("the booking is undone", SOON, is_undone).await?;
     book_in(&mut tx, "sea").await?;

@@ -170,12 +170,6 @@ impl RmAgentBuilder {
         self
     }
 
-    /// The earlier name of [`postgres_pool`](Self::postgres_pool).
-    #[doc(hidden)]
-    pub fn pool(self, resource: &str, pool: AtPoolBuilder) -> Self {
-        self.postgres_pool(resource, pool)
-    }
-
     /// Adds a MariaDB or MySQL database by its resource name and URL
     /// (`mysql://user:password@host:port/database`). The name must be the same in all services that
     /// use the database.
@@ -318,12 +312,6 @@ impl RmAgentBuilder {
     pub fn require_transaction(mut self) -> Self {
         self.requires_transactions = true;
         self
-    }
-
-    /// The earlier name of [`require_transaction`](Self::require_transaction).
-    #[doc(hidden)]
-    pub fn require_transactions(self) -> Self {
-        self.require_transaction()
     }
 
     /// Sets the agent's limits and timeouts.

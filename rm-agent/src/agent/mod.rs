@@ -118,12 +118,6 @@ impl RmAgent {
         self.inner.pools.get(resource)
     }
 
-    /// The earlier name of [`postgres_pool`](Self::postgres_pool).
-    #[doc(hidden)]
-    pub fn pool(&self, resource: &str) -> Result<AtPool, Error> {
-        self.postgres_pool(resource)
-    }
-
     /// Returns the pool of the MariaDB or MySQL database with this resource name.
     ///
     /// # Errors

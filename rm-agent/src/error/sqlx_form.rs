@@ -1,37 +1,18 @@
 //! Gives the agent's errors the forms in which code that was written for sqlx expects them.
 //!
-//! Programs on this crate may match `sqlx::Error::AnyDriverError` or [`Error::NoConnection`], so the
-//! new forms apply only in a process that has asked for them, as the crate `accede` does.
+//! A conflict has SQLSTATE 40001, a lock wait that times out 55P03, and an exhausted pool returns
+//! `PoolTimedOut`.
 
-use std::{
-    borrow::Cow,
-    error::Error as StdError,
-    fmt,
-    sync::atomic::{AtomicBool, Ordering},
-};
+use std::{borrow::Cow, error::Error as StdError, fmt};
 
 use sqlx::error::{DatabaseError, ErrorKind};
 
 use super::Error;
 use crate::{registrar::RefusalCode, store::postgres::codes};
 
-static IS_ON: AtomicBool = AtomicBool::new(false);
-
-/// From now on, a conflict has SQLSTATE 40001, a lock wait that times out 55P03, an exhausted pool
-/// returns `PoolTimedOut`, and an ordinary transaction that PostgreSQL has aborted "commits"
-/// as with sqlx.
-#[doc(hidden)]
-pub fn use_sqlx_errors() {
-    IS_ON.store(true, Ordering::Relaxed);
-}
-
-pub(crate) fn is_on() -> bool {
-    IS_ON.load(Ordering::Relaxed)
-}
-
 /// Converts an error on its way to the application.
 pub(crate) fn for_application(error: sqlx::Error) -> sqlx::Error {
-    match Error::from_sqlx(&error).filter(|_| is_on()) {
+    match Error::from_sqlx(&error) {
         Some(own @ Error::NoConnection { .. }) => {
             tracing::warn!("{own}");
             sqlx::Error::PoolTimedOut

@@ -339,7 +339,7 @@ impl<DB: Dialect> AtPool<DB> {
     /// locks.
     ///
     /// # Errors
-    /// [`Error::NoConnection`] if no connection can be acquired in time.
+    /// [`sqlx::Error::PoolTimedOut`] if no connection can be acquired in time.
     pub async fn begin(&self) -> Result<AtTransaction<DB>, sqlx::Error> {
         self.begin_as(self.kind(), Ending::Recorded).await
     }
@@ -351,7 +351,7 @@ impl<DB: Dialect> AtPool<DB> {
     /// SQLite is always serializable, and uses only `IMMEDIATE` and `EXCLUSIVE`.
     ///
     /// # Errors
-    /// [`Error::Statement`] if a branch's statement does anything else, and [`Error::NoConnection`] if no
+    /// [`Error::Statement`] if a branch's statement does anything else, and [`sqlx::Error::PoolTimedOut`] if no
     /// connection can be acquired in time.
     pub async fn begin_with(
         &self,
@@ -375,7 +375,7 @@ impl<DB: Dialect> AtPool<DB> {
     /// Takes a connection from the pool, on which each statement commits by itself.
     ///
     /// # Errors
-    /// [`Error::NoConnection`] if no connection can be acquired in time.
+    /// [`sqlx::Error::PoolTimedOut`] if no connection can be acquired in time.
     pub async fn acquire(&self) -> Result<AtPoolConnection<DB>, sqlx::Error> {
         Ok(AtPoolConnection::of(self.begin().await?))
     }
@@ -384,7 +384,7 @@ impl<DB: Dialect> AtPool<DB> {
     /// transaction.
     ///
     /// # Errors
-    /// [`Error::NoConnection`] if no connection can be acquired in time.
+    /// [`sqlx::Error::PoolTimedOut`] if no connection can be acquired in time.
     pub async fn begin_in(&self, xid: Xid) -> Result<AtTransaction<DB>, sqlx::Error> {
         let kind = Kind::Branch(TransactionContext::new(xid));
         self.begin_as(kind, Ending::Recorded).await
@@ -398,7 +398,7 @@ impl<DB: Dialect> AtPool<DB> {
     /// a global transaction, this begins an ordinary branch.
     ///
     /// # Errors
-    /// [`Error::NoConnection`] if no connection can be acquired in time.
+    /// [`sqlx::Error::PoolTimedOut`] if no connection can be acquired in time.
     pub async fn begin_checked(&self) -> Result<AtTransaction<DB>, sqlx::Error> {
         self.begin_as(Kind::checked(), Ending::Recorded).await
     }
@@ -406,7 +406,7 @@ impl<DB: Dialect> AtPool<DB> {
     /// Begins a plain local transaction, even inside a global transaction.
     ///
     /// # Errors
-    /// [`Error::NoConnection`] if no connection can be acquired in time.
+    /// [`sqlx::Error::PoolTimedOut`] if no connection can be acquired in time.
     pub async fn begin_plain(&self) -> Result<AtTransaction<DB>, sqlx::Error> {
         self.begin_as(Kind::Plain, Ending::Recorded).await
     }

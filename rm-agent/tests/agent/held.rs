@@ -19,7 +19,7 @@ use accede_rm_agent::{
 };
 use accede_test_servers::{
     postgres::Postgres,
-    scripted::{self, Connection, Coordinator, soon},
+    scripted::{Connection, Coordinator, soon},
 };
 use sqlx::{AssertSqlSafe, Connection as _, PgConnection};
 
@@ -88,7 +88,7 @@ impl Replica {
         let (coordinator, agent, connection) = attached::<Postgres>(url, limits).await;
         Self {
             url: url.to_owned(),
-            proxied: Proxied::new(agent.pool(RESOURCE).expect("known"), Mode::Xa),
+            proxied: Proxied::new(agent.postgres_pool(RESOURCE).expect("known"), Mode::Xa),
             connection,
             _running: (agent, coordinator),
         }

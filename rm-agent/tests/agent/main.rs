@@ -38,7 +38,7 @@ async fn start(coordinator: &Coordinator, url: &str, acquire_timeout: Duration) 
     let pool = AtPool::builder(url).acquire_timeout(acquire_timeout);
     RmAgent::builder("stock")
         .coordinator(coordinator.url())
-        .pool(RESOURCE, pool)
+        .postgres_pool(RESOURCE, pool)
         .limits(limits())
         .start()
         .await
@@ -169,7 +169,7 @@ async fn rollback_restores_the_row_and_many_commits_share_few_deletes() {
     );
 
     // A rollback restores the row.
-    let pool = agent.pool(RESOURCE).expect("known");
+    let pool = agent.postgres_pool(RESOURCE).expect("known");
     let taking = tokio::spawn(take_one(pool.clone(), 300));
     serve_phase_one(&mut connection, 1).await;
     soon(taking).await.expect("ran");
@@ -229,7 +229,7 @@ async fn agent_recovers_when_its_database_comes_back() {
             if problem.contains("Connection refused"))
     })
     .await;
-    let pool = agent.pool(RESOURCE).expect("known");
+    let pool = agent.postgres_pool(RESOURCE).expect("known");
     assert!(pool.begin().await.is_err());
     postgres.up();
     let mut connection = coordinator.session().await;
@@ -282,7 +282,7 @@ async fn read_only_server_counts_as_unavailable() {
     let mut connection = coordinator.session().await;
     connection.open().await;
     until(&agent, |state| *state == ResourceState::Attached).await;
-    let taking = tokio::spawn(take_one(agent.pool(RESOURCE).expect("known"), 7));
+    let taking = tokio::spawn(take_one(agent.postgres_pool(RESOURCE).expect("known"), 7));
     serve_phase_one(&mut connection, 1).await;
     soon(taking).await.expect("ran");
 

@@ -240,7 +240,7 @@ async fn disabled_or_exhausted_prepared_transactions_give_specific_errors() {
     let mut postgres = Postgres::start();
     let url = postgres.stock().await;
     let (_coordinator, agent, mut connection) = attached::<Postgres>(&url, limits()).await;
-    let pool = agent.pool(RESOURCE).expect("known");
+    let pool = agent.postgres_pool(RESOURCE).expect("known");
     let refused = pool.xa().begin_in(super::xid(1)).await;
     let refused = refused.expect_err("switched off");
     assert!(

@@ -103,12 +103,12 @@ impl Client {
         );
         for (branch, resource) in (1..).zip(RESOURCES) {
             if !self.branch(xid, branch, resource, row).await {
-                let rolled_back = transaction.roll_back("a branch was refused").await;
+                let rolled_back = transaction.rollback("a branch was refused").await;
                 return rolled_back.ok().map(|_| (xid, Decision::RollBack));
             }
         }
         if fails {
-            let rolled_back = transaction.roll_back("the business says no").await;
+            let rolled_back = transaction.rollback("the business says no").await;
             return rolled_back.ok().map(|_| (xid, Decision::RollBack));
         }
         match transaction.commit().await {

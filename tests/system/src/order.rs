@@ -20,7 +20,7 @@ pub async fn end(
 ) -> anyhow::Result<bool> {
     let xid = order.xid();
     if !commit {
-        return match order.roll_back("changed my mind").await {
+        return match order.rollback("changed my mind").await {
             Ok(_) => Ok(false),
             Err(RollBackError::Unknown { .. }) => ended(transactions, xid, within).await,
             Err(error) => Err(error.into()),

@@ -178,7 +178,7 @@ async fn commit_after_a_refused_begin_fails_with_the_refusals_reason() {
         error.to_string().contains("too many open transactions"),
         "{error}"
     );
-    let back = also.roll_back("not needed").await.unwrap();
+    let back = also.rollback("not needed").await.unwrap();
     assert!(back.detail.contains("never begun"), "{back}");
     assert_eq!(fake.frames().len(), before, "nothing was asked");
 }

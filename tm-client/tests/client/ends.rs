@@ -119,7 +119,7 @@ async fn refused_commit_includes_the_coordinators_message() {
 async fn rollback_sends_its_reason_to_the_coordinator() {
     let (fake, client) = on_commit(OnCommit::Decides).await;
     let transaction = client.begin(options()).await.unwrap();
-    let back = transaction.roll_back("sold out").await.unwrap();
+    let back = transaction.rollback("sold out").await.unwrap();
     assert_eq!(back.cause, RollBackCause::Requested);
     assert_eq!(back.detail, "sold out");
     assert_eq!(fake.is_decided(back.xid.as_u64()), Some(Decision::RollBack));
@@ -192,7 +192,7 @@ async fn rollback_of_a_committed_transaction_reports_the_commit() {
     let transaction = client.begin(options()).await.unwrap();
     let xid = transaction.xid();
     fake.decide_commit(xid.as_u64());
-    let error = transaction.roll_back("too late").await.unwrap_err();
+    let error = transaction.rollback("too late").await.unwrap_err();
     assert!(matches!(error, RollBackError::Committed(_)), "{error}");
 }
 

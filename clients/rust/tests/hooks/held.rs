@@ -49,7 +49,7 @@ async fn prepared_statements_cross_between_plain_use_and_transactions() -> Resul
     undone.scope(add(40, false)).await?;
     assert_eq!(undone.scope(totals()).await?, [10, 20, 30, 40]);
     assert_eq!(totals().await?, [10, 20, 30]);
-    undone.roll_back("changed my mind").await?;
+    undone.rollback("changed my mind").await?;
     let kept = rig.transactions.begin(Options::new("kept")).await?;
     kept.scope(add(50, false)).await?;
     kept.commit().await?;
@@ -90,6 +90,6 @@ async fn pool_behind_a_proxy_in_xa_mode_is_not_taken_for_a_bypass() -> Result<()
     let pool = Pool::connect(rig.url()).await?;
     let transaction = rig.transactions.begin(Options::new("xa")).await?;
     transaction.scope(pool.run(vec![insert(1, 30)])).await?;
-    transaction.roll_back("changed my mind").await?;
+    transaction.rollback("changed my mind").await?;
     Ok(())
 }

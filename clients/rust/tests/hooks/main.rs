@@ -110,7 +110,7 @@ async fn only_the_innermost_context_counts<D: Driver>(mut rig: Rig) -> Result<()
     };
     outer.scope(work).await?;
     inner.commit().await?;
-    let undone = outer.roll_back("changed my mind").await?;
+    let undone = outer.rollback("changed my mind").await?;
     rig.await_rollback(undone.xid).await?;
     let rows = rig.settled(ORDERS).await?;
     assert_eq!(rows[..3], [UNCHANGED, "3: 10 20 30", UNCHANGED]);
@@ -119,7 +119,7 @@ async fn only_the_innermost_context_counts<D: Driver>(mut rig: Rig) -> Result<()
     rig.restart_proxy().await?;
     let later = rig.transactions.begin(Options::new("later")).await?;
     later.scope(add(1)).await?;
-    later.roll_back("changed my mind").await?;
+    later.rollback("changed my mind").await?;
     assert_eq!(rig.settled(ORDERS).await?, rows);
     Ok(())
 }
@@ -167,7 +167,7 @@ async fn blocking_work_that_loses_or_outlives_its_transaction_writes_nothing() -
         _ = transaction.scope(late) => panic!("the work did not wait"),
         started = has_started => started?,
     }
-    transaction.roll_back("the caller gave up").await?;
+    transaction.rollback("the caller gave up").await?;
     drop(go_on);
     assert!(has_ended.await?.is_err());
     assert_eq!(rig.settled(ORDERS).await?[0], UNCHANGED);

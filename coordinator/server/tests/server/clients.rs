@@ -26,7 +26,7 @@ async fn the_transaction_client_commits_two_branches() {
         if round % 2 == 0 {
             transaction.commit().await.expect("committed");
         } else {
-            transaction.roll_back("no").await.expect("rolled back");
+            transaction.rollback("no").await.expect("rolled back");
         }
         for rm in [&mut stock, &mut account] {
             let order = rm.order().await;

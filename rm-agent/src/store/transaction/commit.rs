@@ -46,7 +46,7 @@ impl<DB: Dialect> AtConnection<DB> {
                 return Err(self.refuse_broken(CANCELLED).await);
             }
             // As with sqlx, whose COMMIT such a transaction answers with a rollback.
-            State::Broken(_) if sqlx_form::is_on() && self.confirm_abort().await => {
+            State::Broken(_) if self.confirm_abort().await => {
                 return self.pooled.roll_back().await;
             }
             State::Broken(reason) => return Err(self.refuse_broken(&reason).await),

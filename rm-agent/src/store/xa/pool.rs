@@ -155,7 +155,7 @@ impl<DB: Concurrent> XaPool<DB> {
     /// transaction if there is none. In a task that may have lost its transaction, it is read-only.
     ///
     /// # Errors
-    /// Any error from [`check`](Self::check), or [`Error::NoConnection`] if no connection can be
+    /// Any error from [`check`](Self::check), or [`sqlx::Error::PoolTimedOut`] if no connection can be
     /// acquired in time. [`Error::Configuration`] in a [`global_lock`](crate::global_lock) scope
     /// outside a global transaction, because XA does not know which rows to check.
     pub async fn begin(&self) -> Result<XaTransaction<DB>, sqlx::Error> {
@@ -166,7 +166,7 @@ impl<DB: Concurrent> XaPool<DB> {
     /// transaction.
     ///
     /// # Errors
-    /// Any error from [`check`](Self::check), or [`Error::NoConnection`] if no connection can be
+    /// Any error from [`check`](Self::check), or [`sqlx::Error::PoolTimedOut`] if no connection can be
     /// acquired in time.
     pub async fn begin_in(&self, xid: Xid) -> Result<XaTransaction<DB>, sqlx::Error> {
         self.begin_as(Kind::Branch(TransactionContext::new(xid)))
@@ -184,7 +184,7 @@ impl<DB: Concurrent> XaPool<DB> {
     /// transaction, this is the same as [`AtPool::begin`].
     ///
     /// # Errors
-    /// Any error from [`check`](Self::check), or [`Error::NoConnection`] if no connection can be
+    /// Any error from [`check`](Self::check), or [`sqlx::Error::PoolTimedOut`] if no connection can be
     /// acquired in time.
     pub async fn begin_beside_at(&self) -> Result<AtTransaction<DB>, sqlx::Error> {
         self.begin_beside_at_with(self.at.kind()).await

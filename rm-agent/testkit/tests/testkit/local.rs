@@ -29,7 +29,7 @@ async fn database_can_be_reused_with_a_new_local_coordinator() -> Result {
         let transaction = client.begin(Options::new("pay")).await?;
         let pay = sqlx::query("UPDATE account SET euros = euros - 30").execute(&pool);
         transaction.scope(pay).await?;
-        transaction.roll_back("the test says so").await?;
+        transaction.rollback("the test says so").await?;
         let touch = sqlx::query_scalar("UPDATE account SET euros = euros RETURNING euros");
         let euros: i64 = global_lock(touch.fetch_one(&pool)).await?;
         assert_eq!(euros, 100);

@@ -65,14 +65,14 @@ impl HotRowClient {
         };
         let agent = RmAgent::builder("bench-hot")
             .coordinator(&coordinator.address)
-            .pool(RESOURCE, pool)
+            .postgres_pool(RESOURCE, pool)
             .start()
             .await?;
         let transactions = TransactionClient::builder(&coordinator.address)
             .name("bench-hot")
             .build()?;
         let hot = Self {
-            pool: agent.pool(RESOURCE)?,
+            pool: agent.postgres_pool(RESOURCE)?,
             agent,
             transactions,
         };

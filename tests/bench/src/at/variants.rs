@@ -200,7 +200,7 @@ impl Runner {
             Variant::RolledBack => {
                 let global = self.begin().await?;
                 global.scope(self.store.branch(job)).await?;
-                global.roll_back("to be measured").await?;
+                global.rollback("to be measured").await?;
             }
             Variant::Naive => {
                 let Job::Change(product) = job else {

@@ -51,9 +51,9 @@ impl Fixture {
         sqlx::query(take).execute(&plain).await?;
         let pool = AtPool::builder(&url).max_connections(CONNECTIONS);
         let agent = RmAgent::builder("bench").coordinator(&coordinator.address);
-        let agent = agent.pool("bench-db", pool).start().await?;
+        let agent = agent.postgres_pool("bench-db", pool).start().await?;
         Ok(Self {
-            pool: agent.pool("bench-db")?,
+            pool: agent.postgres_pool("bench-db")?,
             database,
             coordinator,
             agent,

@@ -162,12 +162,12 @@ impl Update for Pools {
 async fn branches(bench: &Bench<'_>, proxy: &Proxy, clients: u32) -> anyhow::Result<Figures> {
     let pool = AtPool::builder(&bench.database.url()).max_connections(clients);
     let agent = RmAgent::builder("bench").coordinator(&bench.coordinator.address);
-    let agent = agent.pool("postgres", pool).start().await?;
+    let agent = agent.postgres_pool("postgres", pool).start().await?;
     let proxied = PgPoolOptions::new()
         .max_connections(clients)
         .test_before_acquire(false);
     let pools = Pools {
-        library: agent.pool("postgres")?,
+        library: agent.postgres_pool("postgres")?,
         proxied: proxied.connect(&proxy.url).await?,
     };
     let figures = bench.branches(clients, pools.clone()).await;

@@ -11,7 +11,7 @@ async fn paging_lists_each_matching_transaction_once() -> Result<()> {
         let tx = shop.begin(["a&b = ü", "other"][number % 2]).await?;
         all.extend((number % 2 == 0).then(|| tx.xid()));
         match number % 3 {
-            0 => drop(tx.roll_back("no").await?),
+            0 => drop(tx.rollback("no").await?),
             _ => drop(tx.commit().await?),
         }
     }

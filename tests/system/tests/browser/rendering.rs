@@ -101,7 +101,7 @@ async fn fill_charts(shop: &Shop) -> Result<()> {
     while start.elapsed() < Duration::from_secs(40) {
         let tx = shop.begin("place-order").await?;
         match rand::random_ratio(1, 50) {
-            true => drop(tx.roll_back("sold out").await?),
+            true => drop(tx.rollback("sold out").await?),
             false => drop(tx.commit().await?),
         }
     }

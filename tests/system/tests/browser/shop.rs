@@ -86,7 +86,7 @@ impl Shop {
             .subscriber("stock-db", &Subscriber::of_service(&Arc::new(()), handlers))
             .start()
             .await?;
-        let (accounts, stock) = (agent.pool("account-db")?, agent.pool("stock-db")?);
+        let (accounts, stock) = (agent.postgres_pool("account-db")?, agent.postgres_pool("stock-db")?);
         for (pool, table) in [
             (
                 &accounts,
@@ -173,7 +173,7 @@ impl Shop {
         raw_sql("UPDATE account SET balance = 95")
             .execute(self.accounts.plain())
             .await?;
-        tx.roll_back("no carrier takes 31 kg").await?;
+        tx.rollback("no carrier takes 31 kg").await?;
         self.shows("/console/tx?status=stuck", &xid.to_string())
             .await?;
         Ok(xid)

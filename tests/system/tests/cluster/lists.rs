@@ -164,7 +164,7 @@ impl Shared {
         let seen = transaction.scope(self.append(number, &xid)).await;
         let Some(seen) = seen.ok().filter(|_| rand::random_ratio(4, 5)) else {
             // Even if the rollback request fails, the transaction is never committed.
-            let _ = transaction.roll_back("it is not wanted").await;
+            let _ = transaction.rollback("it is not wanted").await;
             return self.outcomes.lock().unwrap().rolled_back.push(xid);
         };
         match transaction.commit().await {

@@ -143,10 +143,10 @@ async fn guide_isolation_table_matches_the_library_and_the_proxy() -> Result<()>
     let pool = AtPool::builder(&f.url).lock_wait(Duration::from_secs(60));
     let agent = RmAgent::builder("library")
         .coordinator(coordinator)
-        .pool(&name, pool)
+        .postgres_pool(&name, pool)
         .start()
         .await?;
-    let pool = agent.pool(&name)?;
+    let pool = agent.postgres_pool(&name)?;
     let url = format!("postgres://postgres@127.0.0.1:{}/{name}", proxy.port);
     let mut table =
         "| While another transaction is undecided | Rust library | Proxy |\n|---|---|---|\n"

@@ -57,7 +57,7 @@ impl Routes {
                     .context("the process is running")?
                     .url(),
             )
-            .pool(&name, pool)
+            .postgres_pool(&name, pool)
             .start()
             .await?;
         let url = named(&format!(
@@ -66,7 +66,7 @@ impl Routes {
         ));
         let both = [
             Route::Proxy(PgPool::connect_lazy(&url)?),
-            Route::Library(agent.pool(&name)?),
+            Route::Library(agent.postgres_pool(&name)?),
         ];
         Ok(Self { both, proxy, agent })
     }

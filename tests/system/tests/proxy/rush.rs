@@ -111,9 +111,9 @@ impl Shop {
         let agent = RmAgent::builder("shop").coordinator(coordinator_url);
         let service = match way {
             Way::Library if self.is_postgres() => {
-                let agent = agent.pool("shop", AtPool::builder(&self.url));
+                let agent = agent.postgres_pool("shop", AtPool::builder(&self.url));
                 let agent = agent.start().await?;
-                let pool = agent.pool("shop")?;
+                let pool = agent.postgres_pool("shop")?;
                 self.agents.push(agent);
                 Service::Postgres(pool)
             }

@@ -33,7 +33,7 @@ async fn concurrent_decrements_neither_wait_nor_get_lost() -> anyhow::Result<()>
             branch.commit().await?;
             all_have_theirs.wait().await;
             if number % 3 == 0 {
-                order.roll_back("changed my mind").await?;
+                order.rollback("changed my mind").await?;
             } else {
                 sold.fetch_add(number, Relaxed);
                 order.commit().await?;
@@ -86,7 +86,7 @@ async fn uncommitted_increment_cannot_be_spent() -> anyhow::Result<()> {
         Some(Error::OutOfBounds { value: 201, .. })
     ));
     branch.rollback().await?;
-    delivery.roll_back("no room").await?;
+    delivery.rollback("no room").await?;
     s.end().await;
     Ok(())
 }

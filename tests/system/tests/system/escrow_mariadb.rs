@@ -44,7 +44,7 @@ async fn buy(
         // With exclusive locks, the second buyer would have to wait for the first to end.
         all_have_theirs.wait().await;
         if (number + round) % 3 == 0 {
-            order.roll_back("changed my mind").await?;
+            order.rollback("changed my mind").await?;
         } else {
             sold.fetch_add(number, Relaxed);
             order.commit().await?;
@@ -118,7 +118,7 @@ async fn concurrent_decrements_neither_wait_nor_get_lost() -> anyhow::Result<()>
         "{error}"
     );
     branch.rollback().await?;
-    order.roll_back("sold out").await?;
+    order.rollback("sold out").await?;
 
     transactions.shutdown().await;
     agent.shutdown().await;

@@ -68,11 +68,11 @@ async fn start(folder: &TempDir, connections: u32) -> anyhow::Result<(Server, Rm
         .lock_wait(SOON);
     let agent = RmAgent::builder("shop")
         .coordinator(url.clone())
-        .pool("shop-db", pool)
+        .postgres_pool("shop-db", pool)
         .saga_step("shop-db", &Parcels::pack_step(&Arc::new(Parcels)))
         .start()
         .await?;
-    let pool = agent.pool("shop-db")?;
+    let pool = agent.postgres_pool("shop-db")?;
     sqlx::raw_sql(
         "CREATE TABLE stock (product bigint PRIMARY KEY, count bigint NOT NULL);
          INSERT INTO stock VALUES (1, 100), (2, 100);
@@ -88,7 +88,7 @@ async fn hundred_orders_for_one_row_succeed_in_turn_on_ten_connections() -> anyh
     let folder = tempfile::tempdir()?;
     let (coordinator, agent, url) = start(&folder, 10).await?;
     let (pool, transactions) = (
-        agent.pool("shop-db")?,
+        agent.postgres_pool("shop-db")?,
         TransactionClient::connect(url).await?,
     );
     let mut orders = JoinSet::new();
@@ -118,7 +118,7 @@ async fn hundred_orders_for_one_row_succeed_in_turn_on_ten_connections() -> anyh
 async fn step_completes_while_waiting_branches_hold_the_whole_pool() -> anyhow::Result<()> {
     let folder = tempfile::tempdir()?;
     let (coordinator, agent, url) = start(&folder, CONNECTIONS).await?;
-    let pool = agent.pool("shop-db")?;
+    let pool = agent.postgres_pool("shop-db")?;
     let transactions = TransactionClient::connect(url.clone()).await?;
 
     let order = transactions

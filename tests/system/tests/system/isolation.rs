@@ -140,7 +140,7 @@ impl Client {
     async fn give_up(self) -> anyhow::Result<()> {
         self.tx.rollback().await?;
         if let Some(global) = self.global {
-            global.roll_back("given up").await?;
+            global.rollback("given up").await?;
         }
         Ok(())
     }

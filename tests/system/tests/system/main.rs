@@ -25,7 +25,6 @@ mod other_roles;
 mod power_loss;
 mod pressure;
 mod propagation;
-mod released;
 mod repeated_calls;
 mod resets;
 mod retention;

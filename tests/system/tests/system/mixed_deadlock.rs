@@ -118,10 +118,10 @@ async fn undetectable_deadlock_ends_with_the_lock_timeout() -> anyhow::Result<()
     second.rollback().await?;
     assert!(!waits.is_finished(), "the waiter was not aborted");
 
-    x.roll_back("a row was locked").await?;
+    x.rollback("a row was locked").await?;
     waits.await??;
     local.rollback().await?;
-    y.roll_back("never done").await?;
+    y.rollback("never done").await?;
     s.end().await;
     Ok(())
 }
@@ -150,13 +150,13 @@ async fn waiting_delete_of_a_parent_row_yields_to_a_rollback() -> anyhow::Result
             .await?;
         let waiting = tokio::spawn(waiting.commit());
         s.waits_at_the_coordinator(y.xid()).await?;
-        x.roll_back("sold out").await?;
+        x.rollback("sold out").await?;
         let refused = waiting.await?.expect_err("the waiter must abort");
         let Some(Error::Refused(why)) = Error::from_sqlx(&refused) else {
             panic!("{refused}");
         };
         assert_eq!(why.code, RefusalCode::HolderRollingBack, "{change}");
-        y.roll_back("refused").await?;
+        y.rollback("refused").await?;
         accede_tests::eventually("the line is back", SOON, async || {
             sqlx::query("SELECT FROM line WHERE product = 2")
                 .fetch_one(s.pool.plain())

@@ -34,7 +34,7 @@ async fn xa_branch_does_not_build_on_an_at_change_that_is_undone() -> anyhow::Re
         .postgres(RESOURCE, &database)
         .start()
         .await?;
-    let pool = agent.pool(RESOURCE)?;
+    let pool = agent.postgres_pool(RESOURCE)?;
     sqlx::raw_sql(TABLES).execute(pool.plain()).await?;
     let transactions = TransactionClient::connect(daemon.url()).await?;
 
@@ -66,7 +66,7 @@ async fn xa_branch_does_not_build_on_an_at_change_that_is_undone() -> anyhow::Re
             (number(overwritten).await? == 1).then_some(())
         })
         .await?;
-        first.roll_back("changed my mind").await?;
+        first.rollback("changed my mind").await?;
         anyhow::Ok(())
     };
     let (taken, undone) = tokio::join!(take, undo);

@@ -125,7 +125,7 @@ async fn waiter_aborts_when_the_holder_rolls_back() -> anyhow::Result<()> {
     let waiting = tokio::spawn(waiting.commit());
     s.waits_at_the_coordinator(y.xid()).await?;
 
-    x.roll_back("changed its mind").await?;
+    x.rollback("changed its mind").await?;
     let refused = waiting.await?.expect_err("the waiter must abort");
     let Some(Error::Refused(why)) = Error::from_sqlx(&refused) else {
         panic!("{refused}");
@@ -169,7 +169,7 @@ async fn waiter_aborts_when_it_blocks_the_holder() -> anyhow::Result<()> {
     };
     assert_eq!(why.code, RefusalCode::HolderBlocked);
     x.commit().await?;
-    y.roll_back("not needed").await?;
+    y.rollback("not needed").await?;
     s.is_clean().await?;
     assert_eq!(s.counts().await, [99, 99]);
     s.end().await;
@@ -220,7 +220,7 @@ async fn concurrent_transactions_on_one_file_lose_no_update() -> anyhow::Result<
             )
             .await;
             if taken.is_err() || number % 3 == 0 {
-                transaction.roll_back("as planned").await?;
+                transaction.rollback("as planned").await?;
                 return anyhow::Ok(0);
             }
             transaction.commit().await?;

@@ -91,7 +91,7 @@ impl Service {
             })
             .sqlite(name, &database);
         let agent = match strict {
-            true => agent.require_transactions().start().await?,
+            true => agent.require_transaction().start().await?,
             false => agent.start().await?,
         };
         let pool = agent.sqlite_pool(name)?;

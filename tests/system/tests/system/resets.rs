@@ -142,7 +142,7 @@ async fn until_attached(agent: &RmAgent) -> anyhow::Result<()> {
 /// Books a room, and leaves the transaction undecided.
 async fn book(agent: &RmAgent, client: &TransactionClient) -> anyhow::Result<GlobalTransaction> {
     let global = client.begin(Options::new("book")).await?;
-    let mut tx = agent.pool(RESOURCE)?.begin_in(global.xid()).await?;
+    let mut tx = agent.postgres_pool(RESOURCE)?.begin_in(global.xid()).await?;
     sqlx::query("UPDATE room SET free = free - 1 WHERE id = 1")
         .execute(&mut tx)
         .await?;
@@ -235,7 +235,7 @@ async fn resource_name_stays_reserved_until_its_open_transaction_is_repaired() -
     assert_eq!(listed["resources"][0]["open_branches"], 1);
 
     // The old database is gone, so the branch cannot be undone and must be skipped.
-    open.roll_back("the test is over").await?;
+    open.rollback("the test is over").await?;
     let why = all.accede(&["tx", "why", &xid]).expect("an answer");
     let skip = why["actions"].to_string();
     assert!(skip.contains("--branch 1 skip"), "{skip}");
@@ -281,10 +281,10 @@ async fn services_reattach_after_the_coordinator_loses_its_data() -> anyhow::Res
         client.begin(Options::new("book")).await.ok()
     })
     .await?;
-    let pool = service.pool(RESOURCE)?;
+    let pool = service.postgres_pool(RESOURCE)?;
     let refused = pool.begin_in(fresh.xid()).await?;
     drop(refused);
-    fresh.roll_back("only a look").await?;
+    fresh.rollback("only a look").await?;
 
     sqlx::query("DELETE FROM undo_log")
         .execute(pool.plain())

@@ -180,7 +180,7 @@ async fn start_fixture() -> anyhow::Result<Fixture> {
             .saga_step(&resource, action)
             .start()
             .await?;
-        let pool = agent.pool(&resource)?;
+        let pool = agent.postgres_pool(&resource)?;
         sqlx::raw_sql(TABLES).execute(pool.plain()).await?;
         agents.push(agent);
         pools.push(pool);
@@ -304,7 +304,7 @@ async fn saga_runs_in_order_and_compensates_in_reverse() -> anyhow::Result<()> {
     let transaction = s.transactions.begin(Options::new("trip")).await?;
     trip(&Booking::of(3))?.run_in(&transaction).await?;
     assert_eq!(s.booked(3).await, Some(3));
-    transaction.roll_back("changed my mind").await?;
+    transaction.rollback("changed my mind").await?;
     eventually("the steps are compensated", SOON, async || {
         s.is_settled(&[(3, false)]).await
     })

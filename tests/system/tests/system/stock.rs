@@ -41,10 +41,10 @@ impl Fixture {
         let url = daemon.url();
         let agent = RmAgent::builder("stock")
             .coordinator(url.clone())
-            .pool(RESOURCE, configure(AtPool::builder(&database)))
+            .postgres_pool(RESOURCE, configure(AtPool::builder(&database)))
             .start()
             .await?;
-        let pool = agent.pool(RESOURCE)?;
+        let pool = agent.postgres_pool(RESOURCE)?;
         sqlx::raw_sql(
             "CREATE TABLE stock (product bigint PRIMARY KEY, count bigint NOT NULL);
              INSERT INTO stock VALUES (1, 100), (2, 100)",

@@ -156,7 +156,7 @@ impl World {
 /// Requests a commit or a rollback, and tolerates an unknown outcome or a commit that rolls back.
 async fn end(order: GlobalTransaction, commit: bool) -> anyhow::Result<()> {
     if !commit {
-        return match order.roll_back("changed my mind").await {
+        return match order.rollback("changed my mind").await {
             Ok(_) | Err(RollBackError::Unknown { .. }) => Ok(()),
             Err(error) => Err(error.into()),
         };

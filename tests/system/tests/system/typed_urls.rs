@@ -181,7 +181,7 @@ async fn the_builders_debug_output_shows_no_secret() {
     let (url, coordinator) = ("postgres://ann:hush@a/db", "http://ann:hush@a:1");
     let agent = RmAgent::builder("shop")
         .coordinator(coordinator)
-        .pool("a", AtPool::builder(url).undo_url(url))
+        .postgres_pool("a", AtPool::builder(url).undo_url(url))
         .mariadb_pool("b", mariadb::AtPool::builder("mysql://ann:hush@a/db"));
     let text = format!("{agent:?} {:?}", TransactionClient::builder(coordinator));
     assert!(!text.contains(SECRET), "{text}");

@@ -229,12 +229,7 @@ pub(in crate::store) async fn compare<DB: TestDatabase>(
                 assert!(found.ends_with("rows; "), "{context}\n{found}");
                 continue;
             }
-            // Only `use_sqlx_errors` lets the commit of an aborted transaction succeed.
-            let is_aborted = DB::ON == On::Postgres && found.contains("can only roll back");
-            assert!(
-                found == expected || is_aborted && is_quiet(expected),
-                "{context}\n{found}\n{expected}"
-            );
+            assert_eq!(found, expected, "{context}");
         }
         for table in ["stock", "line", "log"] {
             let query = format!("SELECT * FROM {table} ORDER BY 1");
@@ -249,11 +244,6 @@ pub(in crate::store) async fn compare<DB: TestDatabase>(
 
 fn note_commit(result: sqlx::Result<()>, answers: &mut Vec<String>) {
     answers.push(result.map_or_else(|error| code(&error), |()| String::new()));
-}
-
-/// Whether an answer is that of a COMMIT.
-fn is_quiet(answer: &str) -> bool {
-    ["", "0 rows; "].contains(&answer)
 }
 
 pub(in crate::store) async fn pair<DB: TestDatabase>() -> [Fixture<DB>; 2] {

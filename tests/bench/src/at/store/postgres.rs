@@ -25,10 +25,10 @@ pub(super) async fn with_agent(
     connections: u32,
 ) -> anyhow::Result<(RmAgent, Arc<dyn Store>)> {
     let pool = AtPool::builder(url).max_connections(connections);
-    let agent = agent.pool(RESOURCE, pool).start().await?;
+    let agent = agent.postgres_pool(RESOURCE, pool).start().await?;
     let store = Postgres {
         plain: plain(url, connections)?,
-        at: agent.pool(RESOURCE)?,
+        at: agent.postgres_pool(RESOURCE)?,
     };
     Ok((agent, Arc::new(store)))
 }

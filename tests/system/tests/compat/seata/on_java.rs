@@ -145,8 +145,8 @@ impl Shop<'_> {
         self.front
             .fails("xa INSERT INTO stock VALUES (1, 0)", "uplicate")
             .await?;
-        self.front.does(&[XA, "return"]).await?;
-        self.expect_state(["1", "1", ""]).await
+        self.front.fails("return", "").await?;
+        self.expect_state(["0", "0", ""]).await
     }
 
     async fn changed_row(&mut self) -> Result<()> {
@@ -191,7 +191,7 @@ impl Shop<'_> {
         );
         accede_link::context::scope(
             propagate::read(&sent)?,
-            raw_sql("INSERT INTO paid VALUES (1)").execute(&agent.pool("own")?),
+            raw_sql("INSERT INTO paid VALUES (1)").execute(&agent.postgres_pool("own")?),
         )
         .await?;
         self.front.fails("throw", "sold out").await?;
@@ -212,7 +212,7 @@ impl Shop<'_> {
                 "leave",
             ])
             .await?;
-        tx.roll_back("no").await?;
+        tx.rollback("no").await?;
         self.fixture
             .until(&xid.to_string(), "has rolled back")
             .await?;

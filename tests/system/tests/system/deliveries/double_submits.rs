@@ -203,11 +203,11 @@ async fn repeated_axum_request_takes_effect_once_on_each_database() -> Result<()
         .postgres("p", &f.url)
         .mariadb("m", &maria)
         .sqlite("s", &lite)
-        .require_transactions()
+        .require_transaction()
         .start()
         .await?;
     for client in [
-        shop!(sqlx::Postgres, agent.pool("p")?),
+        shop!(sqlx::Postgres, agent.postgres_pool("p")?),
         shop!(sqlx::MySql, agent.mariadb_pool("m")?),
         shop!(sqlx::Sqlite, agent.sqlite_pool("s")?),
     ] {
@@ -230,7 +230,7 @@ async fn grpc_web_trailer_decides_whether_the_request_commits() -> Result<()> {
             [b"\x80\0\0\0\x0dgrpc-status:", status.as_bytes()].concat(),
         )
     };
-    let layer = IdempotencyLayer::new(agent.pool("db")?);
+    let layer = IdempotencyLayer::new(agent.postgres_pool("db")?);
     let address = serve(Router::new().route("/", post(answer).layer(layer))).await?;
     for status in ["9", "", "0", "0"] {
         let request = reqwest::Client::new().post(format!("http://{address}"));
@@ -269,7 +269,7 @@ impl SagaStep for Echo {
 async fn repeated_tonic_request_takes_effect_once() -> Result<()> {
     let f = Fixture::new("").await?;
     let agent = f.agent().postgres("db", &f.url).start().await?;
-    let service = IdempotencyLayer::new(agent.pool("db")?).layer(SagaStepServer::new(Echo));
+    let service = IdempotencyLayer::new(agent.postgres_pool("db")?).layer(SagaStepServer::new(Echo));
     let address = serve(Routes::new(service).into_axum_router()).await?;
     let mut client = SagaStepClient::connect(format!("http://{address}")).await?;
     for (word, expected) in [

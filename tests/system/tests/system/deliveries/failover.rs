@@ -86,7 +86,7 @@ async fn a_branch_that_was_lost_before_its_commit_is_reported() -> Result<()> {
     let (f, (server, url)) = (Fixture::new("").await?, server().await?);
     let agent = f.agent().postgres("orders", &url).start().await?;
     let (pool, client) = (
-        agent.pool("orders")?,
+        agent.postgres_pool("orders")?,
         TransactionClient::connect(f.daemon.url()).await?,
     );
     sqlx::raw_sql("CREATE TABLE orders (id serial PRIMARY KEY)")

@@ -100,7 +100,7 @@ impl Serving {
             .saga_step(RESOURCE, &Parcels::pack_step(&Arc::new(Parcels)))
             .start()
             .await?;
-        let pool = agent.pool(RESOURCE)?;
+        let pool = agent.postgres_pool(RESOURCE)?;
         let serving = Self {
             pool,
             freeze,

@@ -86,7 +86,7 @@ impl Shop {
         let planned = sqlx::query(next).bind(customer).bind(version);
         in_order(
             planned
-                .execute(&agent.pool("orders-db")?)
+                .execute(&agent.postgres_pool("orders-db")?)
                 .await?
                 .rows_affected(),
         )?;
@@ -148,7 +148,7 @@ pub(crate) fn run_if_service() {
     let orders = shop
         .agent
         .get_or_init(|| agent)
-        .pool("orders-db")
+        .postgres_pool("orders-db")
         .expect("the agent serves this database");
     service::serve(&runtime, |xid: Xid, number| {
         let customer = number % CUSTOMERS;
