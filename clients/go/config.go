@@ -1,10 +1,10 @@
 package accede
 
 import (
+	"bytes"
 	"cmp"
 	"crypto/tls"
 	"crypto/x509"
-	"encoding/binary"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -13,7 +13,7 @@ import (
 	"os"
 	"strings"
 	"time"
-	"unicode/utf16"
+	"unicode/utf8"
 )
 
 // Config tells a [Client] how to reach the coordinator. An empty field takes its value from the
@@ -135,19 +135,8 @@ func readFile(what, path string) ([]byte, error) {
 	if err != nil {
 		return nil, fmt.Errorf("cannot read the client's %s file: %w", what, err)
 	}
-	return []byte(strings.TrimPrefix(decode(content), "\ufeff")), nil
-}
-
-// decode reads UTF-8, or UTF-16 with a byte order mark, which Windows PowerShell writes.
-func decode(content []byte) string {
-	for _, order := range []binary.ByteOrder{binary.LittleEndian, binary.BigEndian} {
-		if len(content) >= 2 && order.Uint16(content) == '\ufeff' {
-			units := make([]uint16, len(content)/2)
-			for i := range units {
-				units[i] = order.Uint16(content[2*i:])
-			}
-			return string(utf16.Decode(units))
-		}
+	if !utf8.Valid(content) {
+		return nil, fmt.Errorf("the client's %s file is not UTF-8; save it as UTF-8", what)
 	}
-	return string(content)
+	return bytes.TrimPrefix(content, []byte("\ufeff")), nil
 }

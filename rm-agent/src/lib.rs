@@ -54,7 +54,9 @@ pub use global_lock::{global_lock, global_lock_within};
 #[doc(no_inline)]
 pub use postgres::*;
 #[doc(hidden)]
-pub use registrar::{ColumnDelta, EscrowLock, LockKey, Registered, Registrar, Registration, RowCheck};
+pub use registrar::{
+    ColumnDelta, EscrowLock, LockKey, Registered, Registrar, Registration, RowCheck,
+};
 pub use registrar::{RefusalCode, Refused};
 pub use retry::retry;
 /// The version of sqlx that this crate uses. Its macros, such as `query!`, look for `sqlx` in the

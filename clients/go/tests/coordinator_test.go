@@ -149,7 +149,7 @@ func TestTokenFileCanBeRotated(t *testing.T) {
 		utf16 = append(utf16, letter, 0)
 	}
 	check(t, os.WriteFile(file, utf16, 0o600))
-	check(t, client.Transaction(t.Context(), "secure", nothing))
+	contains(t, as[*accede.BeginError](t, client.Transaction(t.Context(), "secure", nothing)).Error(), "save it as UTF-8")
 }
 
 func TestClientCertificate(t *testing.T) {

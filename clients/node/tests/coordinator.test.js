@@ -132,7 +132,7 @@ test("TLS works with a token, and a token file is read again", async () => {
   writeFileSync(tokenFile, `\uFEFF${token}\r\n`);
   await coordinator.transaction("test", () => {});
   writeFileSync(tokenFile, `\uFEFF${token}\r\n`, "utf16le");
-  await coordinator.transaction("test", () => {});
+  await assert.rejects(coordinator.transaction("test", assert.fail), /save it as UTF-8/);
 });
 
 test("bad credentials are explained without the secret", async () => {

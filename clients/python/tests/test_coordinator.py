@@ -124,8 +124,10 @@ def test_a_token_file_is_read_again(tmp_path):
     with pytest.raises(accede.CannotBeginError, match="401") as raised:
         commit(coordinator)
     assert "wrong-secret" not in str(raised.value)
-    for encoding in ("utf-8", "utf-16-le", "utf-16-be"):
-        file.write_text(f"\ufeff{TOKEN}\r\n", encoding)
+    file.write_text(f"{TOKEN}\r\n", "utf-8-sig")
+    commit(coordinator)
+    file.write_text(TOKEN, "utf-16")
+    with pytest.raises(accede.CannotBeginError, match="as UTF-8"):
         commit(coordinator)
 
 

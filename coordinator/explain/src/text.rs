@@ -1,6 +1,6 @@
 //! Parses and formats durations, times, counts and sizes.
 
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 /// Parses a duration such as `500ms`, `30s`, `5min` (or `5m`), `2 h`, `1d` or `1h 30min`.
 ///
@@ -54,25 +54,11 @@ pub fn wall_time(wall_ms: u64) -> String {
     if wall_ms == 0 {
         return "-".to_owned();
     }
-    let seconds = wall_ms / 1_000;
-    let (year, month, day) = civil_date(seconds / 86_400);
-    let of_day = seconds % 86_400;
-    let (hour, minute, second) = (of_day / 3_600, of_day % 3_600 / 60, of_day % 60);
-    format!("{year:04}-{month:02}-{day:02} {hour:02}:{minute:02}:{second:02} UTC")
-}
-
-/// Converts days since 1970-01-01 to a Gregorian year, month and day. The calculation starts years
-/// in March, so that the leap day is the last day of a year.
-fn civil_date(day: u64) -> (u64, u64, u64) {
-    let day = day + 719_468;
-    let (era, of_era) = (day / 146_097, day % 146_097);
-    let year = (of_era - of_era / 1_460 + of_era / 36_524 - of_era / 146_096) / 365;
-    let of_year = of_era - (365 * year + year / 4 - year / 100);
-    let month = (5 * of_year + 2) / 153;
-    let date = of_year - (153 * month + 2) / 5 + 1;
-    let calendar_month = if month < 10 { month + 3 } else { month - 9 };
-    let calendar_year = year + era * 400 + u64::from(calendar_month <= 2);
-    (calendar_year, calendar_month, date)
+    // The last second that has a year of four digits.
+    const LATEST: Duration = Duration::from_secs(253_402_300_799);
+    let time = UNIX_EPOCH + Duration::from_millis(wall_ms).min(LATEST);
+    let text = humantime::format_rfc3339_seconds(time).to_string();
+    text.replace('T', " ").replace('Z', " UTC")
 }
 
 /// Formats a count with its noun: `1 row lock`, `2 row locks`.

@@ -29,11 +29,6 @@ pub fn kind_word(database_id: &[u8]) -> &'static str {
     }
 }
 
-/// Formats bytes as hexadecimal digits.
-pub fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
-}
-
 /// Returns the name of a status, as accepted by `--status`.
 pub fn status_word(status: Status) -> &'static str {
     match status {
@@ -190,6 +185,5 @@ mod tests {
         assert_eq!(xid(0x1f), "000000000000001f");
         assert_eq!(waiter(0x1f), "000000000000001f");
         assert_eq!(waiter(0), "a local transaction");
-        assert_eq!(hex(&[0, 0xab]), "00ab");
     }
 }

@@ -324,9 +324,7 @@ pub(crate) fn read_text(path: &Path) -> Result<String, String> {
             "it has {length} bytes, and the limit is {MAX_FILE_BYTES}"
         ));
     }
-    let bytes = std::fs::read(path).map_err(|e| e.to_string())?;
-    accede_proto::text_file::decode(&bytes)
-        .ok_or_else(|| "it is not UTF-8 text; save it as UTF-8".to_owned())
+    accede_proto::text_file::read(path).map_err(|e| e.to_string())
 }
 
 fn read_file(path: &Path) -> Result<Vec<(String, Raw)>, ConfigError> {

@@ -29,11 +29,7 @@ pub const RELOAD_FAILED_METRIC: &str = "accede_reload_failed";
 /// # Errors
 /// Names the setting, the file and the reason.
 pub fn read_text(setting: &str, file: &Path) -> Result<String, String> {
-    let unusable = |why: &str| format!("{setting} {}: {why}", file.display());
-    let bytes = std::fs::read(file).map_err(|error| unusable(&error.to_string()))?;
-    text_file::decode(&bytes).ok_or_else(|| {
-        unusable("it is not a text file; a certificate or a key must be in PEM format")
-    })
+    text_file::read(file).map_err(|error| format!("{setting} {}: {error}", file.display()))
 }
 
 /// Parses the certificates in a PEM text.

@@ -93,7 +93,7 @@ fn raw(bytes: &[u8]) -> String {
 
 fn hex(bytes: &[u8]) -> String {
     let shown = &bytes[..bytes.len().min(MAX_SHOWN_BYTES)];
-    let mut digits: String = shown.iter().map(|byte| format!("{byte:02x}")).collect();
+    let mut digits = hex::encode(shown);
     if shown.len() < bytes.len() {
         digits.push('…');
     }

@@ -227,10 +227,11 @@ class CoordinatorTest {
         String message = assertThrows(BeginException.class, () -> commit(accede)).getMessage();
         Support.assertContains("HTTP 401", message);
         assertFalse(message.contains("outdated-secret"));
-        Files.writeString(file, TOKEN + "\n");
+        Files.writeString(file, "\ufeff" + TOKEN + "\r\n");
         commit(accede);
         Files.write(file, ("\ufeff" + TOKEN + "\r\n").getBytes("UTF-16LE"));
-        commit(accede);
+        message = assertThrows(BeginException.class, () -> commit(accede)).getMessage();
+        Support.assertContains("save it as UTF-8", message);
     }
 
     @Test

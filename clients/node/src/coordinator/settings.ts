@@ -1,3 +1,4 @@
+import { isUtf8 } from "node:buffer";
 import { readFile } from "node:fs/promises";
 import { isIPv4 } from "node:net";
 
@@ -99,7 +100,6 @@ async function read(what: string, file: string | undefined): Promise<string | un
     const { code } = error as NodeJS.ErrnoException;
     throw new Error(`cannot read the client's ${what} file: ${String(code)}`);
   });
-  // Windows PowerShell writes UTF-16. Neither byte of its byte order mark occurs in UTF-8.
-  const encoding = bytes[0] === 0xff ? "utf-16le" : bytes[0] === 0xfe ? "utf-16be" : "utf-8";
-  return new TextDecoder(encoding).decode(bytes);
+  if (!isUtf8(bytes)) throw new Error(`the client's ${what} file is not UTF-8; save it as UTF-8`);
+  return new TextDecoder().decode(bytes);
 }

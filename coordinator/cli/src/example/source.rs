@@ -3,6 +3,8 @@
 
 use std::{fs, path::Path};
 
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+
 use crate::failure::Failure;
 
 /// The value of `--from`.
@@ -60,14 +62,13 @@ pub(super) fn escaped(text: &str) -> String {
 
 /// Percent-encodes a path for use in a URL.
 pub(super) fn percent_encoded(path: &str) -> String {
-    let encode = |byte: u8| {
-        if byte.is_ascii_alphanumeric() || b"/-._~".contains(&byte) {
-            char::from(byte).to_string()
-        } else {
-            format!("%{byte:02X}")
-        }
-    };
-    path.bytes().map(encode).collect()
+    const UNSAFE: &AsciiSet = &NON_ALPHANUMERIC
+        .remove(b'/')
+        .remove(b'-')
+        .remove(b'.')
+        .remove(b'_')
+        .remove(b'~');
+    utf8_percent_encode(path, UNSAFE).to_string()
 }
 
 /// Quotes text as one argument of a command that the user pastes into a shell.

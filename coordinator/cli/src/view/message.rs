@@ -3,8 +3,6 @@
 use accede_proto::v1::MessageSummary;
 use serde::Serialize;
 
-use super::hex;
-
 #[derive(Debug, Serialize)]
 pub(super) struct MessageView {
     topic: String,
@@ -18,7 +16,7 @@ pub(super) struct MessageView {
 impl From<MessageSummary> for MessageView {
     fn from(message: MessageSummary) -> Self {
         Self {
-            message_id: hex(&message.message_id),
+            message_id: hex::encode(&message.message_id),
             topic: message.topic,
             key: message.key,
             subscriptions: message.subscriptions,

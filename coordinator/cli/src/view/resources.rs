@@ -3,7 +3,7 @@
 use accede_proto::v1::{ListResourcesResponse, ResourceUse};
 use serde::Serialize;
 
-use super::{hex, kind_word};
+use super::kind_word;
 use crate::output::{Output, trimmed};
 
 /// What `accede resource list --json` prints.
@@ -29,7 +29,7 @@ impl From<ResourceUse> for ResourceView {
     fn from(resource: ResourceUse) -> Self {
         Self {
             kind: kind_word(&resource.database_id),
-            database_id: hex(&resource.database_id),
+            database_id: hex::encode(&resource.database_id),
             name: resource.name,
             agents: resource.agents,
             open_transactions: resource.open_transactions,

@@ -6,7 +6,7 @@ use accede_proto::v1::{
 use accede_rm_agent::describe_row_lock;
 use serde::Serialize;
 
-use super::{hex, xid};
+use super::xid;
 use crate::{
     output::{Output, trimmed},
     text,
@@ -122,7 +122,7 @@ impl From<RowLockStatus> for RowLockView {
         Self {
             resource: row.resource,
             row: describe_row_lock(&row.key),
-            key: hex(&row.key),
+            key: hex::encode(&row.key),
             holders: row.holders.into_iter().map(HolderView::from).collect(),
             waiting: row.waiting.into_iter().map(WaiterView::from).collect(),
         }

@@ -6,7 +6,7 @@ use accede_explain::escape;
 use accede_proto::v1::{AttachedAgent, CoordinatorStatus, ResourceStatus};
 use serde::Serialize;
 
-use super::{SafetyView, hex, kind_word};
+use super::{SafetyView, kind_word};
 use crate::{output::Output, output::trimmed, text};
 
 /// What `accede status --json` prints.
@@ -63,7 +63,7 @@ impl From<CoordinatorStatus> for StatusView {
         Self {
             is_on_store: accede_explain::instances::is_on_store(&status),
             version: status.version,
-            cluster_id: hex(&status.cluster_id),
+            cluster_id: hex::encode(&status.cluster_id),
             data_dir: status.data_dir,
             leader: status.leader,
             epoch: status.epoch,
@@ -107,7 +107,7 @@ impl From<ResourceStatus> for ResourceView {
         Self {
             name: resource.name,
             kind: kind_word(&resource.database_id),
-            database_id: hex(&resource.database_id),
+            database_id: hex::encode(&resource.database_id),
             attached_agents: resource.attached_agents,
             waiting_orders: resource.waiting_orders,
         }

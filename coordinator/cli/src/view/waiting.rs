@@ -3,7 +3,7 @@
 use accede_proto::v1::{ListMessagesResponse, WaitingMessage, waiting_message::For};
 use serde::Serialize;
 
-use super::{hex, xid};
+use super::xid;
 use crate::{
     escape,
     output::{Output, trimmed},
@@ -60,7 +60,10 @@ impl From<WaitingMessage> for WaitingView {
             xid: (waiting.xid != 0).then(|| xid(waiting.xid)),
             problem: some(waiting.problem),
             headers: some(message.headers),
-            body_hex: body.as_ref().err().map(|error| hex(error.as_bytes())),
+            body_hex: body
+                .as_ref()
+                .err()
+                .map(|error| hex::encode(error.as_bytes())),
             body: body.ok().and_then(some),
         }
     }

@@ -11,8 +11,7 @@ use crate::{
 };
 
 #[tokio::test(flavor = "multi_thread")]
-async fn lock_run_accepts_utf_16_token_files_but_fails_for_a_wrong_role_or_a_missing_file()
--> Result<()> {
+async fn lock_run_fails_for_a_wrong_role_or_an_unreadable_token_file() -> Result<()> {
     let folder = tempfile::tempdir()?;
     let path = |name: &str| folder.path().join(name).display().to_string();
     let mut clients = Vec::new();
@@ -22,15 +21,9 @@ async fn lock_run_accepts_utf_16_token_files_but_fails_for_a_wrong_role_or_a_mis
     }
     fs::write(path("clients"), clients)?;
     let text = format!("\u{feff}{}\r\n", fs::read_to_string(path("decide"))?);
-    for (name, bytes) in [
-        ("le", u16::to_le_bytes as fn(u16) -> [u8; 2]),
-        ("be", u16::to_be_bytes),
-    ] {
-        fs::write(
-            path(name),
-            text.encode_utf16().flat_map(bytes).collect::<Vec<_>>(),
-        )?;
-    }
+    fs::write(path("marked"), &text)?;
+    let utf16 = text.encode_utf16().flat_map(u16::to_le_bytes);
+    fs::write(path("utf16"), Vec::from_iter(utf16))?;
     let daemon = spawn(folder.path(), &["--clients-file", &path("clients")])?;
     let lock_run = |token: &str| {
         let mut command = accede(&[
@@ -53,7 +46,7 @@ async fn lock_run_accepts_utf_16_token_files_but_fails_for_a_wrong_role_or_a_mis
         lock_run("decide").filter(|code| *code == 0)
     })
     .await?;
-    for (token, code) in [("le", 0), ("be", 0), ("view", 77), ("missing", 2)] {
+    for (token, code) in [("marked", 0), ("utf16", 2), ("view", 77), ("missing", 2)] {
         assert_eq!(lock_run(token), Some(code), "{token}");
     }
     Ok(())

@@ -341,12 +341,8 @@ fn a_directory_with_quotes_in_its_name_is_still_found() {
 }
 
 #[test]
-fn config_file_may_have_a_bom_crlf_or_utf16() {
+fn config_file_may_have_a_bom_and_crlf_but_must_be_utf8() {
     let text = "name = 'Zürich'  \r\ninsecure = \"TRUE\"\r\n";
-    let utf16 = |unit: fn(u16) -> [u8; 2]| {
-        let marked = format!("\u{feff}{text}");
-        marked.encode_utf16().flat_map(unit).collect::<Vec<u8>>()
-    };
     let folder = tempfile::tempdir().expect("a folder");
     let file = folder.path().join("accede.toml");
     let load = |bytes: &[u8]| {
@@ -359,8 +355,6 @@ fn config_file_may_have_a_bom_crlf_or_utf16() {
     for bytes in [
         text.as_bytes().to_vec(),
         format!("\u{feff}{text}").into_bytes(),
-        utf16(u16::to_le_bytes),
-        utf16(u16::to_be_bytes),
     ] {
         let settings = load(&bytes).expect("readable");
         assert_eq!(settings.server.name, "Zürich");
@@ -369,7 +363,7 @@ fn config_file_may_have_a_bom_crlf_or_utf16() {
     let latin = load(b"name = 'Z\xfcrich'")
         .expect_err("refused")
         .to_string();
-    assert_has(&latin, &["accede.toml", "not UTF-8 text"]);
+    assert_has(&latin, &["accede.toml", "valid UTF-8"]);
 }
 
 #[test]

@@ -113,10 +113,8 @@ impl Credentials {
 /// Reads a credential file. Errors omit the path, because users sometimes put the secret itself in
 /// the setting for its file.
 fn read(what: &str, file: &Path) -> Result<String, String> {
-    let bytes = std::fs::read(file);
-    let bytes = bytes.map_err(|error| format!("cannot read the client's {what} file: {error}"))?;
-    accede_proto::text_file::decode(&bytes)
-        .ok_or_else(|| format!("the client's {what} file is not text; save it as UTF-8"))
+    accede_proto::text_file::read(file)
+        .map_err(|error| format!("cannot read the client's {what} file: {error}"))
 }
 
 fn certificates(what: &str, file: &Path) -> Result<Vec<CertificateDer<'static>>, String> {

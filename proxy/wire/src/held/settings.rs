@@ -3,10 +3,7 @@
 //! The proxy learns the names from statements and from the database's functions, and asks the
 //! server for the values. So it evaluates no expression, and cannot disagree with the server.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    fmt::Write as _,
-};
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Argument, Isolation, Modes, Set};
 use crate::{message::string, startup};
@@ -241,11 +238,7 @@ pub(super) fn read(names: &[String]) -> String {
 
 /// Pairs `names` with the columns that [`read`] has returned, and leaves out unknown settings.
 pub(super) fn from_row(names: Vec<String>, row: &[String]) -> Values {
-    let value = |column: &String| -> Option<Vec<u8>> {
-        let digits = column.strip_prefix('x')?;
-        let byte = |at| u8::from_str_radix(digits.get(at..at + 2)?, 16).ok();
-        (0..digits.len()).step_by(2).map(byte).collect()
-    };
+    let value = |column: &String| hex::decode(column.strip_prefix('x')?).ok();
     let pairs = names.into_iter().zip(row);
     pairs
         .filter_map(|(name, column)| Some((name, value(column)?)))
@@ -280,10 +273,7 @@ pub(super) fn literal(value: &[u8]) -> String {
     if value.iter().all(is_plain) {
         return format!("'{}'", String::from_utf8_lossy(value));
     }
-    let digits = value.iter().fold(String::new(), |mut digits, byte| {
-        let _ = write!(digits, "{byte:02x}");
-        digits
-    });
+    let digits = hex::encode(value);
     format!("pg_catalog.convert_from(pg_catalog.decode('{digits}', 'hex'), 'UTF8')")
 }
 

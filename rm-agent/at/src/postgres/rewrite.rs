@@ -132,15 +132,7 @@ fn rewrite_upsert(sql: &str, statement: &WriteStatement, table: &Table) -> Rewri
 /// Decodes the before image that an upsert, which started at `began`, saved in a setting for this
 /// row. Returns `None` if the row was inserted.
 pub fn captured(setting: Option<&str>, began: &str) -> Option<Vec<u8>> {
-    from_hex(setting?.strip_prefix(began)?.strip_prefix('=')?)
-}
-
-/// Reads what `encode(…, 'hex')` wrote.
-pub fn from_hex(hex: &str) -> Option<Vec<u8>> {
-    let digits = hex.as_bytes().chunks_exact(2);
-    digits
-        .map(|pair| u8::from_str_radix(std::str::from_utf8(pair).ok()?, 16).ok())
-        .collect()
+    hex::decode(setting?.strip_prefix(began)?.strip_prefix('=')?).ok()
 }
 
 /// Rewrites an UPDATE so that a subquery in FROM first locks the rows in key order and reads their

@@ -75,10 +75,7 @@ impl<'a> Datum<'a> {
 
     /// Formats the value as an SQL literal, which is also used in messages.
     pub fn literal(self) -> String {
-        let hex = |bytes: &[u8]| -> String {
-            let digits: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
-            format!("X'{digits}'")
-        };
+        let hex = |bytes: &[u8]| format!("X'{}'", hex::encode(bytes));
         match self {
             Self::Null => "NULL".to_owned(),
             // The minimum integer has no literal, because its absolute value overflows.

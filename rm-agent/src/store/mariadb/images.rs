@@ -181,12 +181,5 @@ pub(super) fn bind(
 
 /// Decodes a value that the server has encoded with `HEX`.
 pub(super) fn unhex(digits: &[u8]) -> Option<Bytes> {
-    let digit = |byte: u8| char::from(byte).to_digit(16);
-    if !digits.len().is_multiple_of(2) {
-        return None;
-    }
-    digits
-        .chunks_exact(2)
-        .map(|pair| u8::try_from(digit(pair[0])? * 16 + digit(pair[1])?).ok())
-        .collect()
+    hex::decode(digits).ok().map(Bytes::from)
 }

@@ -28,9 +28,7 @@ use crate::{
         standby::{confirm, confirm_if_slow},
         tables::{
             messages::RowKey,
-            own_tables::{
-                Begun, Opened, OwnTables, Refusal, hex, look_over_network, query_and_release,
-            },
+            own_tables::{Begun, Opened, OwnTables, Refusal, look_over_network, query_and_release},
         },
         transaction::outcome::NotCommitted,
     },
@@ -73,7 +71,7 @@ impl OwnTables for MySql {
     }
 
     fn bytes(bytes: &[u8]) -> String {
-        format!("X'{}'", hex(bytes))
+        format!("X'{}'", hex::encode(bytes))
     }
 
     fn age_ms(column: &str) -> String {

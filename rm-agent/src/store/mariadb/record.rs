@@ -1,5 +1,6 @@
 //! Sends an undo record to MariaDB.
 
+use base64::prelude::{BASE64_STANDARD, Engine as _};
 use sqlx::{MySqlConnection, Row as _};
 
 use crate::error::Error;
@@ -10,43 +11,17 @@ const LARGE: usize = 1024 * 1024;
 /// An upper bound for the size of the SQL that is sent together with the undo record at commit.
 const MESSAGE_OVERHEAD: usize = 4 * 1024;
 
-const BASE64: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
-
 /// The undo record as an SQL expression.
 pub(super) fn literal(record: &[u8]) -> String {
     if record.len() < LARGE {
         return hex(record);
     }
-    let mut text = String::with_capacity(length(record));
-    text.push_str("FROM_BASE64('");
-    for three in record.chunks(3) {
-        let byte = |index: usize| u32::from(three.get(index).copied().unwrap_or_default());
-        let bits = byte(0) << 16 | byte(1) << 8 | byte(2);
-        for digit in 0..4 {
-            let value = bits >> (18 - 6 * digit) & 63;
-            let is_there = digit <= three.len();
-            text.push(if is_there {
-                char::from(BASE64[value as usize])
-            } else {
-                '='
-            });
-        }
-    }
-    text.push_str("')");
-    text
+    format!("FROM_BASE64('{}')", BASE64_STANDARD.encode(record))
 }
 
 /// Bytes as a hex literal.
 pub(super) fn hex(bytes: &[u8]) -> String {
-    let mut text = String::with_capacity(2 * bytes.len() + 3);
-    text.push_str("X'");
-    for byte in bytes {
-        for digit in [byte >> 4, byte & 15] {
-            text.push(char::from(b"0123456789abcdef"[usize::from(digit)]));
-        }
-    }
-    text.push('\'');
-    text
+    format!("X'{}'", hex::encode(bytes))
 }
 
 /// The length of the result of [`literal`].

@@ -19,7 +19,6 @@ use crate::{
     store::{
         dialect::{Joined, Written},
         reads::Check,
-        tables::own_tables::hex,
         transaction::{
             outcome::{NotCommitted, Outcome},
             watch::Watch,
@@ -135,7 +134,11 @@ impl Branch {
             joined.xid,
             joined.registered.branch,
         );
-        let record = format!("{}, {number}, '\\x{}'", xid.as_u64(), hex(&joined.record));
+        let record = format!(
+            "{}, {number}, '\\x{}'",
+            xid.as_u64(),
+            hex::encode(&joined.record)
+        );
         let keys = &self.own.row_keys;
         let (start, check) = match &self.own.check {
             Some(_) if is_repeated => ("ROLLBACK TO accede; RELEASE accede; ", None),

@@ -9,10 +9,7 @@ use crate::{
     message::Message,
     store::{
         dialect::Driver as _,
-        tables::{
-            messages::outbox::{self, INSERT, NewRow},
-            own_tables::hex,
-        },
+        tables::messages::outbox::{self, INSERT, NewRow},
     },
 };
 
@@ -57,7 +54,7 @@ pub(super) async fn defer(
         r"EXECUTE accede_message('{}', {topic}, {key}, {}, E'\\x{}', {}); ",
         message.id,
         literal(message.headers_json().as_ref()),
-        hex(&message.body),
+        hex::encode(&message.body),
         message.may_go_unheard
     )))
 }
@@ -79,6 +76,9 @@ fn literal(text: Option<&String>) -> String {
     };
     match text.is_ascii() {
         true => format!("E'{}'", text.replace('\\', r"\\").replace('\'', "''")),
-        false => format!(r"convert_from(E'\\x{}', 'UTF8')", hex(text.as_bytes())),
+        false => format!(
+            r"convert_from(E'\\x{}', 'UTF8')",
+            hex::encode(text.as_bytes())
+        ),
     }
 }

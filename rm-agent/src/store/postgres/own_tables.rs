@@ -29,7 +29,7 @@ use crate::{
         },
         tables::{
             messages::{RowKey, outbox::NewRow},
-            own_tables::{Begun, Opened, OwnTables, Refusal, answered, hex, look_over_network},
+            own_tables::{Begun, Opened, OwnTables, Refusal, answered, look_over_network},
         },
         transaction::outcome::NotCommitted,
     },
@@ -58,7 +58,7 @@ impl OwnTables for Postgres {
     }
 
     fn bytes(bytes: &[u8]) -> String {
-        format!("'\\x{}'::bytea", hex(bytes))
+        format!("'\\x{}'::bytea", hex::encode(bytes))
     }
 
     fn age_ms(column: &str) -> String {

@@ -20,7 +20,7 @@ use crate::{
     },
     error::Error,
     limits::{FUTURE_TRANSACTION_IDS, RECENT_TRANSACTION_IDS},
-    store::{phase_two::finish::UNDOABLE, skip_locked::keys, tables::own_tables::hex},
+    store::{phase_two::finish::UNDOABLE, skip_locked::keys},
 };
 
 /// Returns [`Unfinished`]. A snapshot does not list the ids of savepoints, which rows carry too.
@@ -139,7 +139,7 @@ impl Relation {
         }
         let binary = |row: &RowImage| {
             let types = key().map(|column| column.type_oid);
-            hex(&join_record(types.zip(&row.values)))
+            hex::encode(&join_record(types.zip(&row.values)))
         };
         let rows = keys(written.iter().filter(is_own), &names);
         let column = |name: &&str| format!("{}.{}", locked.reference, quote(name));

@@ -18,7 +18,7 @@ use crate::{
     error::Error,
     store::{
         phase_two::finish::{BranchKey, PhaseTwoError},
-        tables::own_tables::{Begun, Opened, OwnTables, Refusal, hex},
+        tables::own_tables::{Begun, Opened, OwnTables, Refusal},
         transaction::outcome::NotCommitted,
     },
 };
@@ -42,7 +42,7 @@ impl OwnTables for Sqlite {
     }
 
     fn bytes(bytes: &[u8]) -> String {
-        format!("X'{}'", hex(bytes))
+        format!("X'{}'", hex::encode(bytes))
     }
 
     fn age_ms(column: &str) -> String {

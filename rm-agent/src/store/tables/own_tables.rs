@@ -375,14 +375,3 @@ pub(in crate::store) async fn query_and_release<DB: Dialect>(
     }
     rows
 }
-
-/// Encodes bytes as hex digits.
-pub(in crate::store) fn hex(bytes: &[u8]) -> String {
-    let mut digits = String::with_capacity(2 * bytes.len());
-    for byte in bytes {
-        for digit in [byte >> 4, byte & 15] {
-            digits.push(char::from(b"0123456789abcdef"[usize::from(digit)]));
-        }
-    }
-    digits
-}

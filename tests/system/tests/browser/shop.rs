@@ -86,7 +86,10 @@ impl Shop {
             .subscriber("stock-db", &Subscriber::of_service(&Arc::new(()), handlers))
             .start()
             .await?;
-        let (accounts, stock) = (agent.postgres_pool("account-db")?, agent.postgres_pool("stock-db")?);
+        let (accounts, stock) = (
+            agent.postgres_pool("account-db")?,
+            agent.postgres_pool("stock-db")?,
+        );
         for (pool, table) in [
             (
                 &accounts,
@@ -190,7 +193,7 @@ impl Shop {
 
     /// Publishes a message. Its delivery gets stuck if the body is not a number.
     pub(crate) async fn publish(&self, topic: &str, body: &str) -> Result<()> {
-        let mut tx = self.accounts.begin().await?;
+        let mut tx = accede_rm_agent::local(self.accounts.begin()).await?;
         tx.publish(Message::new(topic, body).key("order-17"))
             .await?;
         Ok(tx.commit().await?)

@@ -142,7 +142,10 @@ async fn until_attached(agent: &RmAgent) -> anyhow::Result<()> {
 /// Books a room, and leaves the transaction undecided.
 async fn book(agent: &RmAgent, client: &TransactionClient) -> anyhow::Result<GlobalTransaction> {
     let global = client.begin(Options::new("book")).await?;
-    let mut tx = agent.postgres_pool(RESOURCE)?.begin_in(global.xid()).await?;
+    let mut tx = agent
+        .postgres_pool(RESOURCE)?
+        .begin_in(global.xid())
+        .await?;
     sqlx::query("UPDATE room SET free = free - 1 WHERE id = 1")
         .execute(&mut tx)
         .await?;

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import codecs
 import os
 import re
 import ssl
@@ -15,12 +14,6 @@ File = Union[str, "os.PathLike[str]"]
 
 class CredentialsError(Exception):
     """Names neither a secret nor its file, because people put one where the other belongs."""
-
-
-def _decode(content: bytes) -> str:
-    # Windows PowerShell writes UTF-16.
-    is_utf16 = content.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
-    return content.decode("utf-16" if is_utf16 else "utf-8-sig", errors="replace")
 
 
 @dataclass(frozen=True)
@@ -37,7 +30,9 @@ class Credentials:
         token = self.token
         if self.token_file:
             try:
-                token = _decode(Path(self.token_file).read_bytes())
+                token = Path(self.token_file).read_text("utf-8-sig")
+            except UnicodeError:
+                raise CredentialsError("save the client's token file as UTF-8") from None
             except OSError as error:
                 raise CredentialsError(
                     f"cannot read the client's token file: {error.strerror}"

@@ -14,7 +14,7 @@ use sqlx::{
 };
 
 use super::{super::codes::WARN_I_S_SKIPPED_TABLE, required};
-use crate::{at::mysql::NO_LIMIT, clock, store::tables::own_tables::hex};
+use crate::{at::mysql::NO_LIMIT, clock};
 
 /// How long to retry a catalog query that skips a table locked by DDL. Most DDL holds its lock only
 /// briefly, and the caller holds locks too, so it cannot wait long.
@@ -47,7 +47,7 @@ impl Query {
     /// Replaces the next `?` with a name, or with NULL.
     pub(in crate::store::mariadb) fn bind<'a>(self, name: impl Into<Option<&'a str>>) -> Self {
         let literal = match name.into() {
-            Some(name) => format!("_utf8mb4 X'{}'", hex(name.as_bytes())),
+            Some(name) => format!("_utf8mb4 X'{}'", hex::encode(name.as_bytes())),
             None => "NULL".to_owned(),
         };
         Self(self.0.replacen('?', &literal, 1))

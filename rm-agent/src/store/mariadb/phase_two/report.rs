@@ -8,10 +8,7 @@ use crate::{
         image::{RowImage, Value},
         mysql::{quote, types::Class},
     },
-    store::{
-        phase_two::report::{LOST, Report, ReportValue, Row, Table},
-        tables::own_tables::hex,
-    },
+    store::phase_two::report::{LOST, Report, ReportValue, Row, Table},
 };
 
 fn report_table(table: &CurrentTable) -> Table<'_> {
@@ -91,7 +88,7 @@ fn condition(column: &UndoColumn, value: &Value) -> String {
         Some(bytes) if !bytes.is_empty() && bytes.iter().all(is_plain) => {
             format!("{output} = '{}'", shown(value))
         }
-        Some(bytes) => format!("{output} = X'{}'", hex(bytes)),
+        Some(bytes) => format!("{output} = X'{}'", hex::encode(bytes)),
     }
 }
 
@@ -100,7 +97,7 @@ fn shown(value: &Value) -> String {
         None => "NULL".to_owned(),
         Some(bytes) => match std::str::from_utf8(bytes) {
             Ok(text) if !text.chars().any(char::is_control) => text.to_owned(),
-            _ => format!("0x{}", hex(bytes)),
+            _ => format!("0x{}", hex::encode(bytes)),
         },
     }
 }
@@ -115,6 +112,6 @@ fn literal(type_oid: u32, value: &Value) -> String {
             Ok(text),
         ) => text.to_owned(),
         (Some(Class::Temporal | Class::Literal), Ok(text)) => format!("'{text}'"),
-        _ => format!("X'{}'", hex(bytes)),
+        _ => format!("X'{}'", hex::encode(bytes)),
     }
 }

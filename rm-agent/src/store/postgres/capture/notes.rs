@@ -13,7 +13,7 @@ use crate::{
     at::{
         image::RowImage,
         lock_key::LockKeys,
-        postgres::rewrite::{from_hex, image_of},
+        postgres::rewrite::image_of,
         table::Table,
         undo::{Changes, RowChange, identity},
     },
@@ -46,7 +46,7 @@ impl Note {
         let table = fields.next()?.parse().ok()?;
         let mut row = || match fields.next()? {
             "" => Some(None),
-            hex => from_hex(hex).map(Some),
+            digits => hex::decode(digits).ok().map(Some),
         };
         let rows = [row()?, row()?];
         Some(Self { table, rows })

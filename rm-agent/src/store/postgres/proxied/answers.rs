@@ -9,7 +9,7 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use super::{Connection, Local, Mode, kinds, request, with_catalog_timeout};
 use crate::{
-    at::{image::RowImage, postgres::rewrite::from_hex, table::Table},
+    at::{image::RowImage, table::Table},
     error::{Error, sql_state},
     registrar::{LockKey, RowLocks},
     store::{
@@ -45,8 +45,8 @@ pub(super) fn in_hex(images: &str) -> String {
     format!("SELECT encode(record_send(image), 'hex') FROM ({images}) accede_images(image)")
 }
 
-pub(super) fn from_text(table: &Table, hex: &str) -> Result<RowImage, Error> {
-    decode(&from_hex(hex).ok_or_else(unknown_format)?, table).map_err(looking_up)
+pub(super) fn from_text(table: &Table, digits: &str) -> Result<RowImage, Error> {
+    decode(&hex::decode(digits).map_err(|_| unknown_format())?, table).map_err(looking_up)
 }
 
 impl Local<'_> {

@@ -34,7 +34,6 @@ use crate::{
             undone, xa,
         },
         reads::Snapshot,
-        tables::own_tables::hex,
         transaction::{lock_check::LockCheck, outcome::Outcome, turns::changed_keys},
         xa::name::of_branch,
     },
@@ -251,7 +250,7 @@ impl<'a> Local<'a> {
         let values = vec![
             xid.as_u64().to_string(),
             joined.registered.branch.to_string(),
-            format!("\\x{}", hex(&record)),
+            format!("\\x{}", hex::encode(&record)),
             format!("{} ms", left.as_millis()),
             keys,
         ];

@@ -269,7 +269,8 @@ impl SagaStep for Echo {
 async fn repeated_tonic_request_takes_effect_once() -> Result<()> {
     let f = Fixture::new("").await?;
     let agent = f.agent().postgres("db", &f.url).start().await?;
-    let service = IdempotencyLayer::new(agent.postgres_pool("db")?).layer(SagaStepServer::new(Echo));
+    let service =
+        IdempotencyLayer::new(agent.postgres_pool("db")?).layer(SagaStepServer::new(Echo));
     let address = serve(Routes::new(service).into_axum_router()).await?;
     let mut client = SagaStepClient::connect(format!("http://{address}")).await?;
     for (word, expected) in [

@@ -2,6 +2,7 @@ package accede;
 
 import java.io.ByteArrayInputStream;
 import java.io.IOException;
+import java.nio.charset.CharacterCodingException;
 import java.nio.charset.StandardCharsets;
 import java.nio.file.Files;
 import java.nio.file.Path;
@@ -93,10 +94,9 @@ final class Credentials {
     /** The error has neither the path nor a cause, because people put the secret itself where its file belongs. */
     private static String read(String what, Path file) throws IOException {
         try {
-            byte[] bytes = Files.readAllBytes(file);
-            // Windows PowerShell writes UTF-16. Neither byte of its byte order mark occurs in UTF-8.
-            boolean isUtf16 = bytes.length > 0 && (bytes[0] == (byte) 0xff || bytes[0] == (byte) 0xfe);
-            return new String(bytes, isUtf16 ? StandardCharsets.UTF_16 : StandardCharsets.UTF_8).replace("\ufeff", "");
+            return Files.readString(file).replace("\ufeff", "");
+        } catch (CharacterCodingException error) {
+            throw new IOException("the client's " + what + " file is not UTF-8; save it as UTF-8");
         } catch (IOException error) {
             throw new IOException("cannot read the client's " + what + " file: " + error.getClass().getSimpleName());
         }
