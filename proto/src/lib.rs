@@ -6,31 +6,25 @@
 
 pub mod callback;
 pub mod cloud_event;
-#[doc(hidden)]
-pub mod effects;
 pub mod header;
-#[doc(hidden)]
-pub mod lost_writes;
 pub mod message;
 #[doc(hidden)]
 pub mod retryable;
 #[doc(hidden)]
 pub mod secret;
 #[doc(hidden)]
-pub mod server_version;
-#[doc(hidden)]
-pub mod sql_comments;
-#[doc(hidden)]
 pub mod text_file;
 mod trace;
-#[doc(hidden)]
-pub mod uncommitted;
 #[doc(hidden)]
 pub mod waits;
 mod xid;
 
 pub use trace::{TRACEPARENT, TraceContext};
 pub use xid::{ParseXidError, XID_HEADER, XID_HEADER_SEATA, Xid, XidParts};
+
+/// Starts the reason for rolling back a transaction that would commit without some of its writes.
+#[doc(hidden)]
+pub const LOST_WRITES: &str = "writes were lost: ";
 
 /// Version 1 of the protocol.
 #[allow(

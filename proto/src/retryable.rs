@@ -1,7 +1,6 @@
 //! Marks the reason for a branch's failure as one after which the whole transaction may be retried.
 //!
-//! The mark is the start of the reason's text. So it is logged and stored with the reason, and an
-//! older coordinator just shows it.
+//! The mark is the start of the reason's text. So it is logged and stored with the reason.
 
 const FAILURE: &str = "retryable failure: ";
 const DEADLOCK: &str = "retryable deadlock: ";

@@ -79,15 +79,16 @@ area_coordinator() {
     suite coordinator/explain:lib
     suite proto:lib
     suite proto:protobuf
-    suite proto/connect:lib
+    suite shared/connect:lib
+    suite shared/writes:lib
     suite proto/dtm:lib
     suite proto/seata:lib
 }
 
 area_client() {
-    suite proto/link:lib
-    suite proto/link:propagation
-    suite proto/link:session
+    suite shared/link:lib
+    suite shared/link:propagation
+    suite shared/link:session
     suite tm-client:lib
     suite tm-client:client
 }
@@ -286,7 +287,7 @@ area_adapters() {
     suite accede:service
     suite rm-agent/sea-orm:entities
     suite examples/sea-orm:sea-orm-example
-    suite proto/actix-web:lib
+    suite accede/actix-web:lib
 }
 
 area_brokers() {

@@ -148,7 +148,7 @@ fn run(cli: Cli, output: Output) -> Result<(), Failure> {
             Verb::Relay(given) => relay::run(&given, &cli.coordinator.addresses, output).await,
             Verb::Schema(args) => {
                 // Of the library's log, only this warning matters to the user of these commands.
-                serve::log_to_stderr("off,accede_proto::server_version=warn", LogFormat::Text)?;
+                serve::log_to_stderr("off,accede_connect::server_version=warn", LogFormat::Text)?;
                 schema::run(&args, &cli.coordinator, output).await
             }
             Verb::Cluster(args) => cluster::run(args, &cli.coordinator, output).await,

@@ -119,7 +119,7 @@ pub fn roll_back_sentence(reason: &RollBackReason) -> String {
         Code::LeaseEnded => with("the process that began it died or lost its connection"),
         Code::LockLost => with("the named lock it was running under was released or lost"),
         Code::StepFailed => with("a saga step failed"),
-        Code::BranchFailed if detail.contains(accede_proto::lost_writes::LOST_WRITES) => {
+        Code::BranchFailed if detail.contains(accede_proto::LOST_WRITES) => {
             with("it would have committed without some of its work")
         }
         Code::BranchFailed => {

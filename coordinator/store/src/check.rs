@@ -1,8 +1,8 @@
 //! Creates the tables, and verifies existing ones.
 
 use accede_connect::other_roles;
+use accede_connect::server_version::{self, TooOld};
 use accede_log::rows::StoreError;
-use accede_proto::server_version::{self, TooOld};
 
 use crate::error::Cause;
 use crate::statements::Session;

@@ -21,7 +21,7 @@ mod server;
 mod settings;
 mod sql;
 
-pub use accede_proto::effects::{Advisory, Argument, Effects, Set};
+pub use accede_writes::effects::{Advisory, Argument, Effects, Set};
 pub use branch::{Branch, Options};
 pub use catalog::Catalog;
 pub use claim::Claim;

@@ -1,12 +1,12 @@
-//! Applies the [rule for lost writes](accede_proto::lost_writes) to what the proxy sees of a local
+//! Applies the [rule for lost writes](accede_writes::lost_writes) to what the proxy sees of a local
 //! transaction, in every mode and on every database, and notes which tables a repeat must write.
 
 use std::collections::VecDeque;
 
-pub use accede_proto::lost_writes::Cause;
-use accede_proto::{
-    Xid,
-    lost_writes::{LOST_WRITES, LostWrites, Verdict},
+use accede_proto::{LOST_WRITES, Xid};
+pub use accede_writes::lost_writes::Cause;
+use accede_writes::{
+    lost_writes::{LostWrites, Verdict},
     uncommitted::Uncommitted,
 };
 

@@ -5,8 +5,8 @@ use std::{
     hash::{DefaultHasher, Hasher as _},
 };
 
-pub(crate) use accede_proto::sql_comments::without_comments;
-use accede_proto::sql_comments::without_leading_comments;
+pub(crate) use accede_writes::sql_comments::without_comments;
+use accede_writes::sql_comments::without_leading_comments;
 
 use crate::limits::TARGET_BYTES;
 

@@ -3,7 +3,7 @@
 mod mysql;
 mod postgres;
 
-use accede_proto::server_version::TooOld;
+use accede_connect::server_version::TooOld;
 use uuid::Uuid;
 
 /// A kind of database server. MariaDB counts as MySQL.

@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 use crate::read;
 
 const CORE: &str = "coordinator/core/src/limits.rs";
-const RULES: &str = "proto/rules/src/limits.rs";
+const RULES: &str = "shared/rules/src/limits.rs";
 const SERVER: &str = "coordinator/server/src/limits.rs";
 const AGENT: &str = "rm-agent/src/limits.rs";
 const AT: &str = "rm-agent/at/src/limits.rs";
@@ -105,7 +105,7 @@ const LISTED: &[(&str, &str, &str)] = &[
     ),
     (
         "Locks, sequences and idempotency keys",
-        "proto/link/src/idempotency/limits.rs",
+        "shared/link/src/idempotency/limits.rs",
         "MAX_IDEMPOTENCY_KEY_BYTES MAX_IDEMPOTENT_BODY_BYTES",
     ),
     (

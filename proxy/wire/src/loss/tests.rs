@@ -2,7 +2,7 @@
 
 use super::*;
 
-const TABLE: &str = include_str!("../../../../proto/src/lost_writes.txt");
+const TABLE: &str = include_str!("../../../../shared/writes/src/lost_writes.txt");
 
 /// Reports an event as a session does.
 fn apply(writes: &mut Writes, event: &str) -> Option<Loss> {
@@ -84,7 +84,7 @@ fn errors_in_an_aborted_transaction_do_not_change_its_verdict() {
 
 #[test]
 fn write_that_shows_only_after_a_failure_is_judged_with_it() {
-    for (failure, expected) in [("read-fails", "suspected"), ("read-conflict", "none")] {
+    for (failure, expected) in [("read-fails", "lost"), ("read-conflict", "none")] {
         let mut writes = Writes::default();
         assert_eq!(apply(&mut writes, failure), None);
         writes.note_tag(Xid::from_u64(1).expect("an id"), b"ROLLBACK\0", true);

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeSet, HashMap};
 
-use accede_proto::effects::Effects;
+use accede_writes::effects::Effects;
 
 use super::effects::Body;
 

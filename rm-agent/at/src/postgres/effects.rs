@@ -9,7 +9,7 @@ mod tests;
 
 use std::collections::BTreeSet;
 
-use accede_proto::effects::{Advisory, Argument, Effects, Set};
+use accede_writes::effects::{Advisory, Argument, Effects, Set};
 
 use super::tokens::{Token, Tokens, scan};
 

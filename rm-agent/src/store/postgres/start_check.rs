@@ -1,6 +1,6 @@
 //! Checks the database's tables and settings at startup.
 
-use accede_proto::server_version;
+use accede_connect::server_version;
 use sqlx::{AssertSqlSafe, PgPool, Row as _};
 
 use super::capture;

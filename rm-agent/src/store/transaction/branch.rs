@@ -6,7 +6,7 @@ use std::{
 };
 
 use accede_link::context::TransactionContext;
-use accede_proto::{Xid, lost_writes::LOST_WRITES, v1::Mode};
+use accede_proto::{LOST_WRITES, Xid, v1::Mode};
 use bytes::Bytes;
 
 use super::{outcome::Outcome, turns::LocalTurns};

@@ -1,6 +1,6 @@
 //! Judges a statement by its words alone, in any dialect and without parsing it.
 
-use accede_proto::sql_comments;
+use accede_writes::sql_comments;
 
 /// Judges by keywords whether a statement is meant to write. A function's writes do not count.
 pub(in crate::store) fn may_write(sql: &str) -> bool {

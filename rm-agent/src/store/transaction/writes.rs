@@ -1,7 +1,7 @@
 //! Tells the task's context what has become of the application's writes, so that a global
 //! transaction does not commit without some of them, and `retry` knows what it may repeat.
 //!
-//! The [rule for lost writes](accede_proto::lost_writes) gives the verdict. A failure is a
+//! The [rule for lost writes](accede_writes::lost_writes) gives the verdict. A failure is a
 //! violation, and so are a canceled write and a deliberate rollback.
 
 use std::sync::Arc;
@@ -12,8 +12,8 @@ use accede_link::context::{
     part::{Work, Written},
     unmarked,
 };
-use accede_proto::{
-    Xid,
+use accede_proto::Xid;
+use accede_writes::{
     lost_writes::{Cause, LostWrites, Verdict},
     uncommitted::Uncommitted,
 };

@@ -1,7 +1,7 @@
 //! The SQL for MySQL and MariaDB. Their tables have no ids, and their named locks belong to the
 //! whole server, so the database's name serves for both.
 
-use accede_proto::server_version;
+use accede_connect::server_version;
 use uuid::Uuid;
 
 use super::Dialect;

@@ -1,6 +1,6 @@
 //! The SQL for PostgreSQL.
 
-use accede_proto::server_version;
+use accede_connect::server_version;
 use uuid::Uuid;
 
 use super::Dialect;

@@ -66,7 +66,7 @@ pub(crate) fn reason(reason: &RollBackReason) -> v1::RollBackReason {
         }
         RollBackReason::LocalCommitUnknown(branch, said) => (
             // The state machine has one command for both.
-            match said.starts_with(accede_proto::lost_writes::LOST_WRITES) {
+            match said.starts_with(accede_proto::LOST_WRITES) {
                 true => Code::BranchFailed,
                 false => Code::LocalCommitUnknown,
             },

@@ -1,6 +1,6 @@
 //! Reads how SET, RESET and `set_config` change a setting.
 
-use accede_proto::effects::{Argument, Set};
+use accede_writes::effects::{Argument, Set};
 
 use crate::postgres::tokens::Tokens;
 

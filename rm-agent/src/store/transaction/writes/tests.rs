@@ -7,7 +7,7 @@ use sqlx::error::{DatabaseError, ErrorKind};
 
 use super::*;
 
-const TABLE: &str = include_str!("../../../../../proto/src/lost_writes.txt");
+const TABLE: &str = include_str!("../../../../../shared/writes/src/lost_writes.txt");
 
 #[derive(Debug, thiserror::Error)]
 #[error("duplicate key")]

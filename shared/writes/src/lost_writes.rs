@@ -6,9 +6,6 @@
 
 use crate::uncommitted::{Rollback, Uncommitted};
 
-/// Starts the reason for rolling back a transaction that would commit without some of its writes.
-pub const LOST_WRITES: &str = "writes were lost: ";
-
 /// The kind of an error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Cause {

@@ -72,7 +72,7 @@ fn options_of_other_drivers_raise_the_mode_as_far_as_they_demand() {
         ),
         (
             "mysql",
-            "useSSL=true&verifyServerCertificate=true",
+            "useSSL=true&verifyServerCertificate=true&ssl-ca=-----BEGIN",
             VerifyCa,
         ),
         ("mysql", "requireSSL=true&tls=true", VerifyFull),

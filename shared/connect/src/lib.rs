@@ -18,6 +18,7 @@ mod probe;
 mod secrets;
 pub mod semi_sync;
 mod server_tls;
+pub mod server_version;
 mod tunnel;
 mod url;
 
