@@ -7,10 +7,7 @@ use std::{sync::Arc, time::Duration};
 use accede_link::foreign_error::ForeignError;
 use accede_proto::Xid;
 
-use crate::{
-    registrar::Refused,
-    store::{mariadb, postgres, sqlite},
-};
+use crate::{mariadb, postgres, registrar::Refused, sqlite};
 
 /// An error that can occur between a statement and the end of its branch.
 ///

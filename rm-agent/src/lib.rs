@@ -8,29 +8,27 @@
 //! branch instead and rolls it back itself. [`RmAgent`] connects a process's pools to the
 //! coordinator.
 
-mod action;
 mod agent;
 mod cancel_points;
 mod clock;
 mod context;
+#[macro_use]
+mod engine;
 mod error;
 mod global_lock;
-pub mod idempotency;
 pub mod limits;
-pub mod message;
+pub mod mariadb;
+mod modes;
+pub mod postgres;
 #[doc(hidden)]
 pub mod proxied;
 mod registrar;
-mod retry;
-pub mod saga;
 #[cfg(feature = "schema")]
 pub mod schema;
-mod store;
-pub mod tcc;
+pub mod sqlite;
 #[cfg(feature = "testkit")]
 #[doc(hidden)]
 pub mod testkit;
-pub mod three_phase;
 
 use accede_at as at;
 #[doc(hidden)]
@@ -49,21 +47,25 @@ pub use agent::{
     AgentLimits, AgentStatus, ResourceState, ResourceStatus, RmAgent, RmAgentBuilder,
     SessionLimits, SessionStatus,
 };
+pub use engine::retry::retry;
+pub use engine::tables::lease::Lease;
 pub use error::{Error, is_retryable};
 pub use global_lock::{global_lock, global_lock_within};
+pub use modes::{idempotency, message, saga, tcc, three_phase};
 #[doc(no_inline)]
-pub use postgres::*;
+pub use postgres::{
+    AtConnection, AtPool, AtPoolBuilder, AtPoolConnection, AtSavepoint, AtTransaction,
+    FencedTransaction, XaConnection, XaPool, XaTransaction,
+};
 #[doc(hidden)]
 pub use registrar::{
     ColumnDelta, EscrowLock, LockKey, Registered, Registrar, Registration, RowCheck,
 };
 pub use registrar::{RefusalCode, Refused};
-pub use retry::retry;
 /// The version of sqlx that this crate uses. Its macros, such as `query!`, look for `sqlx` in the
 /// application's own `Cargo.toml`, so depend on the same version there.
 #[doc(no_inline)]
 pub use sqlx;
-pub use store::tables::lease::Lease;
 
 /// Describes the row that a lock key refers to.
 ///
@@ -76,33 +78,9 @@ pub fn describe_row_lock(key: &[u8]) -> String {
     at::lock_name::describe_row_lock(key)
 }
 
-/// AT and XA on PostgreSQL. These types are also available at the crate root.
-pub mod postgres {
-    pub use crate::store::postgres::{
-        AtConnection, AtPool, AtPoolBuilder, AtPoolConnection, AtSavepoint, AtTransaction,
-        FencedTransaction, XaConnection, XaPool, XaTransaction,
-    };
-}
-
-/// AT and XA on MariaDB and MySQL.
-pub mod mariadb {
-    pub use crate::store::mariadb::{
-        AtConnection, AtPool, AtPoolBuilder, AtPoolConnection, AtSavepoint, AtTransaction,
-        FencedTransaction, XaConnection, XaPool, XaTransaction,
-    };
-}
-
-/// AT on SQLite.
-pub mod sqlite {
-    pub use crate::store::sqlite::{
-        AtConnection, AtPool, AtPoolBuilder, AtPoolConnection, AtSavepoint, AtTransaction,
-        FencedTransaction,
-    };
-}
-
 /// The same types, generic over the database: [`AtPool`] is `any::AtPool<sqlx::Postgres>`.
 pub mod any {
-    pub use crate::store::{
+    pub use crate::engine::{
         AtConnection, AtPool, AtPoolBuilder, AtPoolConnection, AtSavepoint, AtTransaction,
         FencedTransaction, XaConnection, XaPool, XaTransaction,
     };

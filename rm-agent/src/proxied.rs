@@ -10,20 +10,18 @@ pub use crate::at::postgres::{
     effects::{Body, Reader},
     tokens::{Token, Tokens, scan},
 };
-pub use crate::store::postgres::proxied::{
+pub use crate::engine::transaction::commit_block::CommitBlock;
+pub use crate::postgres::proxied::{
     Connection, Duplicate, Local, Mode, Proxied, Request, Scope, Sent, Start, Tracker,
 };
-pub use crate::store::transaction::commit_block::CommitBlock;
 
 /// Branches that the proxy keeps open on sessions of its own until the global commit.
 pub mod held {
+    pub use crate::engine::pool::retirement::Retirement;
+    pub use crate::postgres::proxied::HAS_WRITTEN;
+    pub use crate::postgres::proxied::held::{FENCE_STATEMENT, HeldBranch, Hold, Vote, wait_block};
+    pub use crate::postgres::proxied::waits::{Deadlock, IS_MARK, MARK};
     pub use crate::registrar::held::Order;
-    pub use crate::store::pool::retirement::Retirement;
-    pub use crate::store::postgres::proxied::HAS_WRITTEN;
-    pub use crate::store::postgres::proxied::held::{
-        FENCE_STATEMENT, HeldBranch, Hold, Vote, wait_block,
-    };
-    pub use crate::store::postgres::proxied::waits::{Deadlock, IS_MARK, MARK};
 
     /// Tells which sessions are older than the last change of a pool's server.
     #[must_use]
@@ -36,12 +34,12 @@ pub mod held {
 #[cfg(feature = "schema")]
 pub mod development {
     pub use crate::agent::abandoned::{Abandoned, undo_abandoned};
-    pub use crate::store::postgres::schema::{CAPTURE_FUNCTIONS, OWN_TABLES};
+    pub use crate::postgres::schema::{CAPTURE_FUNCTIONS, OWN_TABLES};
 
     /// Whether a table of a MySQL or MariaDB database is one of Accede's.
     #[must_use]
     pub fn is_own_table(name: &str) -> bool {
-        crate::store::tables::own_tables::is_own(name)
+        crate::engine::tables::own_tables::is_own(name)
     }
 
     /// A pool that belongs to no agent. It connects only when it is used.

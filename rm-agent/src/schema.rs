@@ -10,9 +10,10 @@ pub use crate::agent::adopt::{Adoption, StillOpen};
 use crate::{
     agent::adopt,
     error::Error,
-    postgres::AtPoolBuilder,
+    mariadb::schema as mariadb,
+    postgres::{AtPoolBuilder, schema as postgres},
     proxied::Mode,
-    store::{mariadb::schema as mariadb, postgres::schema as postgres, sqlite::schema as sqlite},
+    sqlite::schema as sqlite,
 };
 
 #[derive(Clone, Copy)]

@@ -14,13 +14,15 @@ use prost::Message as _;
 use crate::{
     AtPool, Error, Registrar,
     agent::{Finish, Pools, Receive, StepRunner},
+    engine::phase_two::finish::{BranchKey, Ended, Job, PhaseTwoError, UndoPolicy},
     mariadb,
-    message::{Message, Subscriber},
-    saga::SagaAction,
+    modes::{
+        message::{Message, Subscriber},
+        saga::SagaAction,
+        tcc::Tcc,
+        three_phase,
+    },
     sqlite,
-    store::phase_two::finish::{BranchKey, Ended, Job, PhaseTwoError, UndoPolicy},
-    tcc::Tcc,
-    three_phase,
 };
 
 /// The resource name of the database in a [`Place`].

@@ -98,9 +98,9 @@ agent_suite() { fewer ACCEDE_TEST_STATEMENTS=200 ACCEDE_TEST_PAIRS=60 suite rm-a
 area_agent() {
     local proxied=(random_prepared_ random_texts_through_ proof::interleaved::)
     version='on postgres' RUST_TEST_THREADS=3 agent_suite postgres:: --skip bouncer::
-    version='in the dialect of mariadb' RUST_TEST_THREADS=3 agent_suite store::mariadb:: \
+    version='on mariadb' RUST_TEST_THREADS=3 agent_suite mariadb:: \
         --skip galera:: "${proxied[@]/#/--skip=}"
-    RUST_TEST_THREADS=3 agent_suite --skip={postgres,store::mariadb,bouncer}::
+    RUST_TEST_THREADS=3 agent_suite --skip={postgres,mariadb,bouncer}::
     # The steps above run the same generators on the library, whose code the proxy shares.
     version='through the proxy' fewer ACCEDE_TEST_STATEMENTS=100 agent_suite "${proxied[@]}"
     bare suite rm-agent/at:lib
@@ -262,8 +262,8 @@ area_databases() {
     on_postgres 18 managed proxy_suites
     version='is managed' on_postgres 18 managed suite tests/system:proxy servers::managed_ managed:: --ignored
     # The tests of the dialect, and then those that all databases share. CI runs both on MariaDB.
-    not_in_ci on_mysql agent_suite mariadb:: --skip galera:: --skip store::tests::
-    version=shared slow on_mysql agent_suite store::tests::mariadb::
+    not_in_ci on_mysql agent_suite mariadb:: --skip galera:: --skip engine::tests::
+    version=shared slow on_mysql agent_suite engine::tests::mariadb::
     slow older_servers
     suite rm-agent:lib galera::rollback_waits bouncer::
     version='on Galera' slow suite rm-agent:lib galera:: --skip galera::rollback_waits

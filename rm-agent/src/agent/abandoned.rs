@@ -9,9 +9,9 @@ use super::{
 };
 use crate::{
     any::AtPool,
+    engine::phase_two::finish::PhaseTwo,
     error::{Error, failed_while},
     schema::{Kind, kind},
-    store::phase_two::finish::PhaseTwo,
 };
 
 /// An older transaction may have written a row last, so the order is by time, not by XID.

@@ -14,8 +14,8 @@ use crate::error::failed_while;
 use crate::{
     Error,
     any::{AtPool, AtPoolBuilder},
+    engine::phase_two::finish::PhaseTwo,
     schema::{self, Kind, kind},
-    store::phase_two::finish::PhaseTwo,
 };
 
 /// The resource name of the pools that schema commands open. It is never sent to a coordinator.

@@ -16,16 +16,18 @@ use super::{
     running::{Limiters, Prepared, ServedParticipant},
 };
 use crate::{
-    AtPool, AtPoolBuilder, Error,
-    action::Unbound,
-    mariadb,
-    message::{
-        Answer, Broker, HalfMessageChecker, HandlerError, Question, Subscriber, UnboundSubscriber,
+    AtPool, AtPoolBuilder, Error, mariadb,
+    modes::{
+        action::Unbound,
+        message::{
+            Answer, Broker, HalfMessageChecker, HandlerError, Question, Subscriber,
+            UnboundSubscriber,
+        },
+        saga::{SagaAction, UnboundStep},
+        tcc::Tcc,
+        three_phase,
     },
-    saga::{SagaAction, UnboundStep},
     sqlite,
-    tcc::Tcc,
-    three_phase,
 };
 
 /// A TCC or 3PC action, saga step, subscriber or half-message checker that the agent will serve.
@@ -209,7 +211,7 @@ impl RmAgentBuilder {
     }
 
     /// Adds a TCC action whose handlers use none of this agent's databases. See
-    /// [`Unfenced`](crate::tcc::Unfenced) for what they must guarantee themselves.
+    /// [`Unfenced`](crate::modes::tcc::Unfenced) for what they must guarantee themselves.
     pub fn tcc_unfenced<A: 'static, E: From<Error> + 'static, O: 'static>(
         self,
         action: &Tcc<A, E, O>,

@@ -6,16 +6,16 @@ use accede_connect::Probe;
 use futures_util::future::BoxFuture;
 use uuid::Uuid;
 
-use crate::store::phase_two::finish::Ended;
+use crate::engine::phase_two::finish::Ended;
 use crate::{
     any::AtPool,
-    store::{
+    engine::{
         phase_two::{finish::PhaseTwo, ledger},
         tables::messages,
     },
 };
 
-pub(super) use crate::store::phase_two::finish::{
+pub(super) use crate::engine::phase_two::finish::{
     BranchKey, Ledger, Leftover, LeftoverKind, Meta, PhaseTwoError, PreparedTransactions,
     UndoPolicy,
 };

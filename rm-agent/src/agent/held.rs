@@ -18,8 +18,8 @@ use super::{
     resource::Resource,
 };
 use crate::{
+    engine::phase_two::finish::{Ended, Job},
     registrar::held::{End, Order},
-    store::phase_two::finish::{Ended, Job},
 };
 
 /// Returns the order to pass on, if the work may be for a branch that this agent holds.

@@ -50,7 +50,7 @@ pub use status::{AgentStatus, ResourceStatus};
 
 use crate::{
     AtPool, Error, Registrar,
-    message::{HalfMessage, Message},
+    modes::message::{HalfMessage, Message},
 };
 use running::Running;
 

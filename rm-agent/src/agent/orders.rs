@@ -30,8 +30,8 @@ use super::{
     resource::{Resource, add},
 };
 use crate::{
+    engine::phase_two::finish::{Ended, Job},
     registrar::held,
-    store::phase_two::finish::{Ended, Job},
 };
 
 /// The attempt number and epoch of an order, which its response must echo.

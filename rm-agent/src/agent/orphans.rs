@@ -99,7 +99,7 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::store::phase_two::finish::PreparedTransaction;
+    use crate::engine::phase_two::finish::PreparedTransaction;
 
     fn transaction(number: u64) -> PreparedTransaction {
         let xid = Xid::from_u64(number).expect("not zero");

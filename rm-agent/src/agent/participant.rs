@@ -12,8 +12,8 @@ use futures_util::future::BoxFuture;
 use uuid::Uuid;
 
 use super::database::{BranchKey, CheckError, Database, Meta, PhaseTwoError, UndoPolicy};
-use crate::store::phase_two::finish::{Ended, Job};
-use crate::store::tables::fence::Promise;
+use crate::engine::phase_two::finish::{Ended, Job};
+use crate::engine::tables::fence::Promise;
 
 /// Finishes the branches of a TCC or 3PC action. The same order may arrive more than once.
 pub(crate) trait Finish: Send + Sync + 'static {

@@ -19,7 +19,7 @@ use super::{
     resource::{Resource, add},
     running::Limiters,
 };
-use crate::store::phase_two::finish::{Ended, Job};
+use crate::engine::phase_two::finish::{Ended, Job};
 use crate::{clock, registrar::held::Order};
 
 /// Maximum number of orders that are taken from the queue in one batch.

@@ -10,7 +10,7 @@ use super::{AgentLimits, database::Database, running::Limiters};
 use crate::{
     Error, Registrar,
     any::{AtPool, AtPoolBuilder},
-    store::{
+    engine::{
         phase_two::finish::PhaseTwo,
         tables::messages::{MessageTables, inbox::InboxTables},
     },

@@ -30,7 +30,7 @@ use super::{
     phase_two::within,
     resource::{Resource, add},
 };
-use crate::{clock, store::tables::fence::Promise};
+use crate::{clock, engine::tables::fence::Promise};
 
 /// Advances the branches of one 3PC action that have voted yes and whose order is overdue.
 pub(super) struct TimeoutResolver {

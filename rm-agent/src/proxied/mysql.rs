@@ -3,10 +3,6 @@
 use std::{borrow::Cow, ops::Range};
 
 use super::Token;
-pub use crate::store::{
-    mariadb::lent::{Loan, Ordinary, Parameter, ROLLBACK, Work, count_undos, forget_tables},
-    transaction::answer::{Answer, AnswerNotes},
-};
 use crate::{
     Error,
     at::{
@@ -16,6 +12,10 @@ use crate::{
         token::{TokenKind, too_many_tokens},
     },
     limits,
+};
+pub use crate::{
+    engine::transaction::answer::{Answer, AnswerNotes},
+    mariadb::proxied::{Loan, Ordinary, Parameter, ROLLBACK, Work, count_undos, forget_tables},
 };
 
 fn refusal(found: impl Into<Unsupported>) -> Error {

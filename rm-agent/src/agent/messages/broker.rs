@@ -16,7 +16,7 @@ use super::{
     lease::Lease,
     relay::{OrderingKey, Outcomes, Transport, ordering_key},
 };
-use crate::{agent::limits::SETTLE_CHECK_INTERVAL, clock, store::tables::messages::MessageTables};
+use crate::{agent::limits::SETTLE_CHECK_INTERVAL, clock, engine::tables::messages::MessageTables};
 
 pub(super) struct BrokerTransport {
     broker: Broker,

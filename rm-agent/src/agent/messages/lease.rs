@@ -11,7 +11,7 @@ use tokio::time::timeout;
 use crate::{
     agent::limits::RELAY_TERM,
     clock,
-    store::{
+    engine::{
         phase_two::finish::PhaseTwoError,
         tables::messages::{MessageTables, lease::LeaseCandidate},
     },

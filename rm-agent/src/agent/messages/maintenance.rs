@@ -15,7 +15,7 @@ use crate::{
         resource::Resource,
     },
     clock,
-    store::tables::messages::MessageTables,
+    engine::tables::messages::MessageTables,
 };
 
 pub(super) async fn run(

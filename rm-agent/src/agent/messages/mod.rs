@@ -25,7 +25,7 @@ use self::{
 use super::{limits::BROKER_STARTUP_TIMEOUT, resource::Resource};
 use crate::{
     Error,
-    store::tables::messages::{MessageTables, no_table},
+    engine::tables::messages::{MessageTables, no_table},
 };
 
 /// An error after which the operation is retried with a delay.

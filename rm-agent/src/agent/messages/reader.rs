@@ -27,7 +27,7 @@ use crate::{
         phase_two::run_handler_within,
     },
     clock,
-    store::{
+    engine::{
         phase_two::finish::PhaseTwoError,
         tables::messages::{
             MessageTables,

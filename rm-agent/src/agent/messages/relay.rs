@@ -20,20 +20,24 @@ use tokio_util::sync::CancellationToken;
 
 use super::{BoxError, lease::Lease};
 use crate::{
-    agent::limits::{
-        RELAY_BATCH, RELAY_BATCH_BYTES, RELAY_DELETE_AFTER, RELAY_FAST_POLL,
-        RELAY_FULL_READ_PERIOD, RELAY_IDLE_FACTOR, RELAY_IDLE_FIRST, RELAY_IDLE_LONGEST,
-        RELAY_MAX_PENDING_DELETES, RELAY_NO_TABLE, RELAY_PAUSE, RELAY_TOPIC_PAUSE,
+    agent::{
+        limits::{
+            RELAY_BATCH, RELAY_BATCH_BYTES, RELAY_DELETE_AFTER, RELAY_FAST_POLL,
+            RELAY_FULL_READ_PERIOD, RELAY_IDLE_FACTOR, RELAY_IDLE_FIRST, RELAY_IDLE_LONGEST,
+            RELAY_MAX_PENDING_DELETES, RELAY_NO_TABLE, RELAY_PAUSE, RELAY_TOPIC_PAUSE,
+        },
+        resource::{RelayProblem, Resource},
     },
-    agent::resource::{RelayProblem, Resource},
     clock,
-    store::phase_two::finish::PhaseTwoError,
-    store::tables::messages::{
-        MessageTables, RowKey,
-        lease::LeaseCandidate,
-        no_table,
-        outbox::{Disposition, Waiting},
-        refusal::WriteError,
+    engine::{
+        phase_two::finish::PhaseTwoError,
+        tables::messages::{
+            MessageTables, RowKey,
+            lease::LeaseCandidate,
+            no_table,
+            outbox::{Disposition, Waiting},
+            refusal::WriteError,
+        },
     },
 };
 

@@ -8,7 +8,7 @@ use super::{
     super::{Finish, database::*},
     *,
 };
-use crate::store::phase_two::finish::{Ended, Job};
+use crate::engine::phase_two::finish::{Ended, Job};
 
 /// An action that records its calls and returns the result that the test has set.
 struct Recorder {

@@ -11,7 +11,7 @@ use super::super::database::{
     BranchKey, CheckError, Database, Ledger, Leftover, LeftoverKind, Meta, PhaseTwoError,
     UndoPolicy,
 };
-use crate::{Error, store::phase_two::finish::Ended};
+use crate::{Error, engine::phase_two::finish::Ended};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Operation {

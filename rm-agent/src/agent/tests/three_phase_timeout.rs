@@ -10,8 +10,8 @@ use super::{
     super::{Finish, database::*},
     *,
 };
-use crate::store::phase_two::finish::{Ended, Job};
-use crate::store::tables::fence::Promise;
+use crate::engine::phase_two::finish::{Ended, Job};
+use crate::engine::tables::fence::Promise;
 
 /// A 3PC participant that keeps its promises (yes votes) in memory.
 #[derive(Default)]

@@ -1,0 +1,89 @@
+//! The local transaction types that messages can be published in.
+
+use futures_util::future::BoxFuture;
+use sqlx::{MySqlConnection, PgConnection, SqliteConnection};
+
+use super::outbox::{self, NewRow};
+use crate::engine::{
+    dialect::{Concurrent, Driver as _},
+    tables::{fence::FencedTransaction, own_tables::OwnTables},
+    transaction::AtConnection,
+    xa::transaction::XaConnection,
+};
+use crate::error::Error;
+use crate::modes::message::{Message, MessageId, Publish};
+
+/// Implements `Publish` for sqlx's own connection types.
+macro_rules! impl_publish {
+    ($($connection:ident: $database:ident),*) => {$(
+        impl Publish for $connection {
+            async fn publish(&mut self, message: Message) -> Result<MessageId, sqlx::Error> {
+                let insert = outbox::insert::<sqlx::$database>(NewRow::new(&message, None)?);
+                let written = sqlx::$database::send(self, insert).await;
+                written.map_err(outbox::explain::<sqlx::$database>)?;
+                Ok(message.id)
+            }
+        }
+    )*};
+}
+
+impl_publish!(PgConnection: Postgres, MySqlConnection: MySql, SqliteConnection: Sqlite);
+
+impl<DB: OwnTables> Publish for AtConnection<DB> {
+    async fn publish(&mut self, message: Message) -> Result<MessageId, sqlx::Error> {
+        if self.autocommits {
+            return self.publish_autocommit(message).await;
+        }
+        let sender = self.xid().map(|xid| (xid, None));
+        let mut running = self.next_writes().statement(true)?;
+        let written = async { self.write_message(NewRow::new(&message, sender)?).await }.await;
+        running.end(written.as_ref().err());
+        written?;
+        self.has_published = true;
+        self.next_writes().note_write(true);
+        Ok(message.id)
+    }
+}
+
+impl<DB: OwnTables> AtConnection<DB> {
+    fn publish_autocommit(
+        &mut self,
+        message: Message,
+    ) -> BoxFuture<'_, Result<MessageId, sqlx::Error>> {
+        Box::pin(async move {
+            let one = self.one_transaction().await?;
+            let id = one.0.publish(message).await?;
+            one.0.commit_keeping_connection().await.map(|()| id)
+        })
+    }
+}
+
+impl<DB: Concurrent + OwnTables> Publish for XaConnection<DB> {
+    async fn publish(&mut self, message: Message) -> Result<MessageId, sqlx::Error> {
+        // The outbox row is invisible until the prepared transaction commits, so it need not name a
+        // global transaction to wait for.
+        let insert = outbox::insert::<DB>(NewRow::new(&message, None)?);
+        sqlx::raw_sql(sqlx::AssertSqlSafe(insert))
+            .execute(&mut *self)
+            .await
+            .map_err(|error| match Error::from_sqlx(&error) {
+                Some(Error::WriteOutsideTransaction { .. }) => error,
+                _ => outbox::explain::<DB>(error),
+            })?;
+        self.at.written().notify_one();
+        Ok(message.id)
+    }
+}
+
+impl<DB: OwnTables> Publish for FencedTransaction<DB> {
+    async fn publish(&mut self, message: Message) -> Result<MessageId, sqlx::Error> {
+        let (row, pool) = (
+            NewRow::new(&message, self.undecided())?,
+            self.pool().clone(),
+        );
+        let written = DB::write_message(&pool, self.connection(), row).await;
+        written.map_err(outbox::explain::<DB>)?;
+        pool.written().notify_one();
+        Ok(message.id)
+    }
+}

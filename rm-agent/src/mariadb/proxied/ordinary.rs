@@ -1,0 +1,88 @@
+//! Lets the proxy wait [around a statement](Ordinary) that it relays under `local`.
+
+use super::{Loan, Ordinary, Work, parameter};
+use crate::{
+    engine::transaction::retry::Retry,
+    mariadb::{Statement, ordinary::statement::deadline, session},
+};
+
+impl Loan {
+    /// Whether an undecided branch has written a table that the statement may reach.
+    ///
+    /// # Errors
+    /// If the agent's own connection fails.
+    pub async fn meets_undecided(&self, ordinary: &mut Ordinary<'_>) -> Result<bool, sqlx::Error> {
+        ordinary.meets_undecided(&self.pool).await
+    }
+
+    /// Like [`meets_undecided`](Self::meets_undecided), but also true if a branch may be about to commit.
+    ///
+    /// # Errors
+    /// If the agent's own connection fails.
+    pub async fn may_meet_undecided(
+        &self,
+        ordinary: &mut Ordinary<'_>,
+    ) -> Result<bool, sqlx::Error> {
+        ordinary.may_meet_undecided(&self.pool).await
+    }
+
+    /// Waits for the undecided rows that the statement may touch. If it is a write that commits by
+    /// itself, the proxy must have started a transaction for it.
+    ///
+    /// # Errors
+    /// If the wait fails. After a retryable error, the caller must roll back.
+    pub async fn before_ordinary(
+        &mut self,
+        ordinary: &mut Ordinary<'_>,
+    ) -> Result<(), sqlx::Error> {
+        if !ordinary.is_contended(&self.pool).await? {
+            return Ok(());
+        }
+        if ordinary.work.is_in_transaction || !ordinary.work.autocommits {
+            self.find_rows(ordinary).await?;
+            return ordinary.wait_with_locks(&self.pool).await;
+        }
+        let mut retry = Retry::new(self.pool.lock_wait());
+        loop {
+            let may_hold_locks = self.find_rows(ordinary).await?;
+            let conflicts = ordinary.conflicts(&self.pool).await?;
+            let waited = conflicts.wait(&self.pool, deadline(&self.pool)).await;
+            match waited.map_err(sqlx::Error::from) {
+                Err(error) if retry.may_retry(&error) => {
+                    if may_hold_locks {
+                        let release = "ROLLBACK AND CHAIN NO RELEASE".to_owned();
+                        session::send(self.pooled.get(), release).await?;
+                    }
+                    retry.pause(Some(&error)).await;
+                    ordinary.earlier = Some(self.pool.list_open_records().await?);
+                }
+                waited => return waited,
+            }
+        }
+    }
+
+    /// Narrows the statement down to its rows. Returns whether it has used the session for that.
+    async fn find_rows(&mut self, ordinary: &mut Ordinary<'_>) -> Result<bool, sqlx::Error> {
+        let Work {
+            sql, parameters, ..
+        } = ordinary.work;
+        let target = ordinary.target();
+        let arguments = parameters.map(parameter::arguments).transpose();
+        let (Some(_), Ok(arguments), Ok(())) = (target, arguments, self.settings.admit(sql)) else {
+            return Ok(false);
+        };
+        let statement = Statement::lent(sql, arguments, self.notes());
+        let session = (&self.pool, self.pooled.get());
+        ordinary.find_rows(session, &statement).await?;
+        Ok(true)
+    }
+
+    /// Waits for the branches that have committed since [`before_ordinary`](Self::before_ordinary).
+    /// It sends nothing to the client's session.
+    ///
+    /// # Errors
+    /// If one of them may need the statement's rows. The caller must roll back.
+    pub async fn after_ordinary(&self, ordinary: &mut Ordinary<'_>) -> Result<(), sqlx::Error> {
+        ordinary.wait_with_locks(&self.pool).await
+    }
+}

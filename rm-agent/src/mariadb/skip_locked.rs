@@ -1,0 +1,71 @@
+//! The conditions by which SKIP LOCKED [passes over undecided rows](crate::engine::skip_locked) on
+//! MariaDB and MySQL.
+//!
+//! A branch can still commit between the listing and the statement. The lock check then drops its
+//! rows from a query's result, or makes a write's commit wait.
+
+use std::sync::Arc;
+
+use accede_proto::Xid;
+
+use super::{AtPool, keys::RowKeys};
+use crate::{
+    at::{
+        codec::UndoTable,
+        skip_locked::{Filters, Syntax, tables},
+        statement::LockedTable,
+    },
+    engine::skip_locked::keys,
+};
+
+impl AtPool {
+    /// The filters for a statement that runs under `xid`, if it needs any.
+    pub(super) async fn skip_filters(
+        &self,
+        sql: &str,
+        xid: Option<Xid>,
+    ) -> Result<Option<Filters>, sqlx::Error> {
+        let (syntax, mut conditions) = (Syntax::MySql, Vec::new());
+        for locked in tables(sql, syntax) {
+            if let Some(condition) = Box::pin(self.skip_condition(&locked, xid)).await? {
+                conditions.push((locked, condition));
+            }
+        }
+        Ok((!conditions.is_empty()).then_some(Filters { syntax, conditions }))
+    }
+
+    async fn skip_condition(
+        &self,
+        locked: &LockedTable,
+        xid: Option<Xid>,
+    ) -> Result<Option<String>, sqlx::Error> {
+        let listing = self.list_open_records().await?;
+        let mut written: Vec<(i64, &UndoTable)> = Vec::new();
+        for ((writer, _), record) in listing.iter() {
+            written.extend(record.tables().map(|undo| (*writer, undo)));
+        }
+        // Whether the server ignores the case of names shows only in the table's metadata.
+        written.retain(|(_, undo)| undo.name.eq_ignore_ascii_case(&locked.table.name));
+        if written.is_empty() {
+            return Ok(None);
+        }
+        let info = self.undos().read(|connection| {
+            let (planner, name) = (Arc::clone(self.planner()), locked.table.clone());
+            Box::pin(async move { Ok(planner.cached_table(&name, connection).await?) })
+        });
+        let table = &info.await?.table;
+        written.retain(|(_, undo)| (&undo.schema, &undo.name) == (&table.schema, &table.name));
+        let writers = Vec::from_iter(written.iter().map(|(writer, _)| *writer));
+        let undecided = self.undecided_among(writers, xid).await;
+        written.retain(|(writer, _)| undecided.contains(writer));
+
+        let key = table.primary_key_only();
+        let columns = Vec::from_iter(key.columns.iter().map(|column| &*column.name));
+        let rows = keys(written.iter().map(|(_, undo)| *undo), &columns);
+        // Unlike NOT, this form cannot lead the server to another index, where it would lock more.
+        Ok((!rows.is_empty()).then(|| {
+            let listed = RowKeys::of(&key, &rows).literal_condition(Some(&locked.reference));
+            format!("({listed}) IS NOT TRUE")
+        }))
+    }
+}

@@ -1,0 +1,228 @@
+//! Finds out what [ordinary work](crate::engine::transaction::ordinary) must wait for on PostgreSQL.
+//!
+//! A transaction holds its rows' locks in the database, so every branch that has written one has
+//! already committed its undo record. Only if there is such a record is the coordinator asked.
+
+use sqlx::{AssertSqlSafe, PgConnection, Postgres, Row as _, postgres::PgRow};
+
+use super::{
+    AtConnection, AtPool, Branch, Statement, Step, codes, connection::Session, settings::Names,
+    undecided, undone,
+};
+use crate::{
+    at::postgres::{skim::has_word, timeouts::is_local_setting},
+    engine::{
+        pool::connection::Poolable as _,
+        transaction::keywords::{
+            begins_with, is_one_of, mentions, without_leading_comments, words,
+        },
+    },
+    error::{Error, sql_state},
+    limits,
+    registrar::RowLocks,
+};
+
+/// Whether a statement may change which tables later names resolve to.
+pub(super) fn changes_names(sql: &str) -> bool {
+    const NAMES: [&str; 4] = ["authorization", "role", "schema", "search_path"];
+    if begins_with(sql, &["SET", "RESET"]) {
+        let mut words = words(without_leading_comments(sql)).skip(1);
+        let name = words.find(|word| !is_one_of(word, &["LOCAL", "SESSION"]));
+        return name.is_some_and(|name| is_one_of(name, &NAMES));
+    }
+    let is_set = |name: &str| sql.contains(&format!("'{name}'"));
+    mentions(sql, &["set_config"]) && NAMES.into_iter().any(is_set)
+}
+
+/// Lists the undecided transactions whose undo waits for a lock of this session. An undo locks its
+/// record first.
+fn blocked_undos(backend: i32) -> String {
+    format!(
+        "SELECT u.xid AS blocked FROM pg_catalog.pg_locks l JOIN undo_log u ON u.xmax = l.transactionid \
+         WHERE l.granted AND u.log_status = 0 AND {backend} = ANY (pg_catalog.pg_blocking_pids(l.pid))"
+    )
+}
+
+impl AtPool {
+    /// Runs queries on the undo records, on one of the agent's own connections.
+    pub(super) async fn read_undo_log(&self, sql: String) -> Result<Vec<PgRow>, Error> {
+        let mut attempts = self.phase_two().size();
+        loop {
+            let read = sqlx::raw_sql(AssertSqlSafe(sql.clone())).fetch_all(self.phase_two());
+            match read.await {
+                Err(error) if attempts > 0 && Postgres::is_lost(&error) => attempts -= 1,
+                // A test or a migration tool has emptied the database.
+                Err(error) if sql_state(&error).as_deref() == Some(codes::UNDEFINED_TABLE) => {
+                    return Ok(Vec::new());
+                }
+                rows => return rows.map_err(Error::database(undecided::LOOKING)),
+            }
+        }
+    }
+
+    /// The transactions whose open undo records meet `condition`.
+    async fn writers(&self, condition: String) -> Result<Vec<i64>, Error> {
+        let query = undecided::query(&condition, false);
+        Ok(undecided::xids(&self.read_undo_log(query).await?))
+    }
+
+    /// Those of the [`writers`](Self::writers) that may still roll back. Fails if one of their undos is
+    /// blocked by the session `backend`, which would then wait in vain.
+    async fn awaited(&self, condition: String, backend: Option<i32>) -> Result<Vec<i64>, Error> {
+        let writers = self.writers(condition).await?;
+        let xids = self.undecided_among(writers, None).await;
+        if let Some(backend) = backend.filter(|_| !xids.is_empty()) {
+            let blocked = self.read_undo_log(blocked_undos(backend)).await?;
+            let mut blocked = blocked.iter().filter_map(|row| row.try_get(0).ok());
+            if let Some(xid) = blocked.find(|xid| xids.contains(xid)) {
+                return Err(undecided::rolling_back(xid));
+            }
+        }
+        Ok(Vec::from_iter(xids))
+    }
+
+    pub(super) async fn may_be_undecided(
+        &self,
+        branch: &Branch,
+        locks: &RowLocks,
+    ) -> Result<bool, Error> {
+        let condition = undecided::concerns(&locks.record_keys(), branch.changes.orphans());
+        Ok(!self.writers(condition).await?.is_empty())
+    }
+
+    /// Waits for the undecided writers of the tables in which the session has written or locked rows.
+    /// The checks of foreign keys lock their tables too.
+    pub(super) async fn wait_for_locked_tables(
+        &self,
+        connection: &mut PgConnection,
+        branch: &Branch,
+    ) -> Result<(), Error> {
+        let query = format!(
+            "SELECT pg_catalog.pg_backend_pid(); {}",
+            undecided::locked_tables(branch.own.truncates)
+        );
+        let failed = || Error::database(undecided::LOOKING);
+        let rows = sqlx::raw_sql(AssertSqlSafe(query)).fetch_all(connection);
+        let rows = rows.await.map_err(failed())?;
+        let backend = rows.first().and_then(|row| row.try_get(0).ok());
+        let locked = undecided::texts(rows.get(1..).unwrap_or_default()).map_err(failed())?;
+        // A fixture that truncates all tables keeps other sessions from reading the undo records.
+        let has_undo_log = |row: &Vec<String>| row.first().is_some_and(|name| name == "undo_log");
+        if locked.is_empty() || locked.iter().any(has_undo_log) {
+            return Ok(());
+        }
+        let tables = Vec::from_iter(undecided::tables_of("", &locked));
+        let run = |condition| self.awaited(condition, backend);
+        undecided::wait(branch, Some(&tables), run).await
+    }
+
+    pub(super) async fn wait_for_all(&self, branch: &Branch) -> Result<(), Error> {
+        undecided::wait(branch, None, |condition| self.awaited(condition, None)).await
+    }
+
+    /// Whether an ordinary transaction can tell on its own connection that no undo record has one of
+    /// its rows. That is the usual case, and needs no second connection.
+    pub(super) async fn is_unconcerned(
+        &self,
+        connection: &mut PgConnection,
+        branch: &Branch,
+        locks: &RowLocks,
+    ) -> Result<bool, Error> {
+        let count = locks.exclusive.len() + locks.shared.len();
+        let is_few = (1..=limits::MAX_NAMED_ROWS).contains(&count);
+        let sees_records = matches!(branch.own.names, Names::OfSession);
+        if !(branch.is_ordinary() && is_few && sees_records) || branch.changes.orphans() {
+            return Ok(false);
+        }
+        let failed = || Error::database(undecided::LOOKING);
+        // Above READ COMMITTED, the function always says yes.
+        let query = format!(
+            "SAVEPOINT accede; SELECT {}(pg_catalog.pg_current_snapshot(), '{}'); RELEASE accede",
+            undecided::SEARCH,
+            undone::array(locks.record_keys().into_iter())
+        );
+        let rows = sqlx::raw_sql(AssertSqlSafe(query)).fetch_all(&mut *connection);
+        match rows.await {
+            Ok(rows) => Ok(rows.first().and_then(|row| row.try_get(0).ok()) == Some(false)),
+            // The session has another search path or role, or the function is gone.
+            Err(error) if sql_state(&error).is_some_and(|state| state.starts_with("42")) => {
+                let recover = sqlx::raw_sql("ROLLBACK TO accede; RELEASE accede");
+                recover.execute(connection).await.map_err(failed())?;
+                Ok(false)
+            }
+            Err(error) => Err(failed()(error)),
+        }
+    }
+}
+
+impl AtConnection {
+    /// Precedes a command, which may remove the statements that the agent has prepared.
+    pub(super) fn before_command(&mut self, statement: &Statement) {
+        let sql = statement.sql.as_str();
+        if mentions(sql, &["DEALLOCATE", "DISCARD"]) {
+            *self.pooled.session() = Session::default();
+        }
+        if is_local_setting(sql).is_some() {
+            self.own_branch().turns.timeouts.note(sql);
+        }
+        self.note_settings(statement);
+        self.note_table_lock(sql);
+    }
+
+    pub(super) fn note_table_lock(&mut self, sql: &str) {
+        let is_strongest = || !mentions(sql, &["MODE"]) || mentions(sql, &["ACCESS"]);
+        self.own_branch().own.excludes_readers |= begins_with(sql, &["LOCK"]) && is_strongest();
+    }
+
+    /// Precedes an ordinary statement that has no plan, or whose plan only reads.
+    pub(super) fn note_settings(&mut self, statement: &Statement) {
+        let sql = statement.sql.as_str();
+        if !changes_names(sql) {
+            return;
+        }
+        if !mentions(sql, &["LOCAL"]) {
+            self.pool.note_session_names();
+        }
+        self.own_branch().own.names.forget();
+    }
+
+    /// Prepares for a statement without a plan. A locking read runs here, because its rows must be
+    /// decided before the application sees them.
+    pub(super) async fn run_unplanned(
+        &mut self,
+        statement: &Statement,
+    ) -> Result<Option<Vec<Step>>, sqlx::Error> {
+        let sql = statement.sql.as_str();
+        self.note_settings(statement);
+        let truncates = mentions(sql, &["TRUNCATE"]);
+        let locks = has_word(sql, &["for"]) && has_word(sql, &["update", "share"]);
+        self.capture_everything().await?;
+        let branch = self.own_branch();
+        branch.own.truncates |= truncates;
+        branch.own.excludes_readers |= truncates;
+        if locks || truncates {
+            branch.changes.mark_incomplete();
+        }
+        if !locks {
+            return Ok(None);
+        }
+        let run = statement.clone().unlimited();
+        let steps = run.run(self.pooled.get(), true, |_| Ok(())).await?;
+        self.wait_for_locked_tables().await?;
+        Ok(Some(steps))
+    }
+
+    /// Follows a statement whose rows the agent could not tell, because their table has changed or is locked.
+    pub(super) async fn wait_for_changed_table(&mut self) -> Result<(), Error> {
+        if !self.own_branch().own.excludes_readers {
+            self.pool.planner().forget();
+        }
+        self.wait_for_locked_tables().await
+    }
+
+    async fn wait_for_locked_tables(&mut self) -> Result<(), Error> {
+        let branch = self.branch.as_ref().expect("only called for a branch");
+        let waited = self.pool.wait_for_locked_tables(self.pooled.get(), branch);
+        Box::pin(waited).await
+    }
+}

@@ -1,0 +1,331 @@
+//! Follows the statements of a client's local transaction: takes their turns at rows, and remembers what
+//! they have read.
+
+use std::{collections::BTreeSet, sync::Arc, time::Instant};
+
+use accede_proto::Xid;
+use parking_lot::Mutex;
+
+use super::{Local, Proxied};
+use crate::{
+    at::{
+        access::{Access, Locking, Names, Syntax},
+        lock_key::hash,
+        named::keys::{Keys, Parameter},
+        postgres::timeouts::{Timeouts, is_local_setting},
+        table::Table,
+    },
+    clock,
+    engine::{
+        reads::{
+            Basis, Snapshot,
+            sources::{Locks, Source, Sources},
+        },
+        transaction::turns::{LocalTurns, Upcoming},
+    },
+    limits,
+};
+
+/// A statement that a client is about to run.
+#[derive(Clone, Copy, Debug)]
+pub struct Sent<'a> {
+    /// `None` outside a global transaction.
+    pub xid: Option<Xid>,
+    /// `None` if the proxy does not have all of the text.
+    pub sql: Option<&'a str>,
+    /// The formats and values of its parameters, as Bind lists them; `None` for a simple query.
+    pub values: Option<&'a [u8]>,
+}
+
+/// When a statement may go to the server.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Start {
+    /// At once.
+    Now,
+    /// At once, but after a new snapshot, because a table that it names has been undone since the last.
+    AfterSnapshot,
+    /// After [`Tracker::wait`], and a new snapshot.
+    AfterWait,
+}
+
+/// The record of one connection's open transaction.
+#[derive(Debug, Default)]
+pub struct Tracker {
+    open: Mutex<Open>,
+    /// Those of the session.
+    timeouts: Mutex<Timeouts>,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Open {
+    xid: Option<Xid>,
+    turns: LocalTurns,
+    session_timeouts: Timeouts,
+    /// Only its sources and snapshots are used. `renewed` is `None` while a snapshot is under way.
+    basis: Basis,
+    /// When the latest snapshot arrived.
+    renewed_at: Option<Instant>,
+    locked: Vec<Locked>,
+    /// A snapshot from just before the commit, if there are `locked` reads.
+    pub(super) before_commit: Option<Snapshot>,
+    /// The text and the values of a statement that waits for the definition of its table.
+    deferred: Option<(String, Option<Vec<u8>>)>,
+}
+
+/// A statement that has returned rows which it locked.
+#[derive(Debug)]
+struct Locked {
+    source: Source,
+    /// The keys of those that the transaction has not written. A value is decided once the branch has
+    /// committed a write to its row.
+    unwritten: Keys,
+}
+
+impl Tracker {
+    /// Starts with the parameters of the client's startup message.
+    #[must_use]
+    pub fn new(startup: &[u8]) -> Self {
+        let tracker = Self::default();
+        tracker
+            .timeouts
+            .lock()
+            .note(&String::from_utf8_lossy(startup));
+        tracker
+    }
+
+    /// Notes a statement that may set a timeout.
+    pub fn note_setting(&self, sql: &str) {
+        let Some(is_local) = is_local_setting(sql) else {
+            return;
+        };
+        self.open.lock().turns.timeouts.note(sql);
+        if !is_local {
+            self.timeouts.lock().note(sql);
+        }
+    }
+
+    /// Notes that the last statement has inserted no row.
+    pub fn note_nothing_inserted(&self) {
+        self.open.lock().turns.note_no_rows();
+    }
+
+    /// Precedes each statement that may read or write rows.
+    pub fn before(&self, proxied: &Proxied, sent: Sent<'_>) -> Start {
+        let access = proxied.access(sent);
+        let mut open = self.open.lock();
+        if std::mem::replace(&mut open.xid, sent.xid) != sent.xid {
+            open.basis.shared_sources = 0;
+        }
+        open.session_timeouts = *self.timeouts.lock();
+        let name = access.table.as_ref();
+        let name = name.filter(|_| proxied.pool.wants_keys(sent.xid, &access));
+        match name.map_or(Some(None), |name| proxied.tables.get(name)) {
+            Some(table) => open.note(proxied, (sent, &access), table.as_deref()),
+            None => {
+                let values = sent.values.map(<[u8]>::to_vec);
+                open.deferred = Some((sent.sql.unwrap_or_default().to_owned(), values));
+                Start::AfterWait
+            }
+        }
+    }
+
+    /// Waits until the last statement may run. Dropping the future gives back all turns.
+    pub async fn wait(&self, proxied: &Proxied) {
+        let (xid, deferred) = {
+            let mut open = self.open.lock();
+            (open.xid, open.deferred.take())
+        };
+        if let Some((sql, values)) = &deferred {
+            let (sql, values) = (Some(sql.as_str()), values.as_deref());
+            let sent = Sent { xid, sql, values };
+            let access = proxied.access(sent);
+            let table = match &access.table {
+                Some(name) => proxied.look_up(name).await,
+                None => None,
+            };
+            (self.open.lock()).note(proxied, (sent, &access), table.as_deref());
+        }
+        let mut turns = std::mem::take(&mut self.open.lock().turns);
+        turns.wait().await;
+        self.open.lock().turns = turns;
+    }
+
+    /// Notes the snapshot that a join has returned. It precedes the statements that lack one.
+    pub fn note_snapshot(&self, snapshot: &str) {
+        let Open {
+            basis,
+            locked,
+            renewed_at,
+            ..
+        } = &mut *self.open.lock();
+        (basis.renewed, *renewed_at) = (Snapshot::parse(snapshot), Some(clock::now()));
+        let locked = locked.iter_mut().map(|it| &mut it.source);
+        for source in basis.sources.0.iter_mut().chain(locked) {
+            source.snapshot = source.snapshot.take().or_else(|| basis.renewed.clone());
+        }
+    }
+
+    /// Notes that the client has read under `xid`, so that a later write fails if it may build on a row
+    /// that was undone after `snapshot`, which the first join returned.
+    pub fn note_read(&self, proxied: &Proxied, xid: Xid, snapshot: &str) {
+        if let Some(snapshot) = Snapshot::parse(snapshot) {
+            let reads = proxied.pool.first_reads();
+            reads.note(xid, snapshot);
+            reads.share(Some(xid), &mut self.open.lock().basis);
+        }
+    }
+
+    /// Notes a rollback to a savepoint, which may release locks and discard writes.
+    pub fn note_unlocked(&self) {
+        self.open.lock().unlock(None);
+    }
+
+    /// Follows the end of a transaction that [`Local::track`] has not taken over.
+    pub fn end(&self, proxied: &Proxied) {
+        std::mem::take(&mut *self.open.lock()).end(proxied, None);
+    }
+}
+
+impl Open {
+    fn note(
+        &mut self,
+        proxied: &Proxied,
+        (sent, access): (Sent<'_>, &Access),
+        table: Option<&Table>,
+    ) -> Start {
+        let (pool, sql) = (&proxied.pool, sent.sql.unwrap_or_default());
+        let parameters = || sent.values.and_then(parameters).unwrap_or_default();
+        let keys = table.and_then(|table| access.keys(sql, table, parameters));
+        let upcoming = Upcoming {
+            xid: sent.xid,
+            access,
+            keys: keys.as_ref(),
+            has_child: false,
+            wait_limit: (self.session_timeouts)
+                .cap(pool.lock_wait().saturating_sub(limits::LOCK_WAIT_MARGIN)),
+        };
+        let undo = pool.last_undo(access).zip(self.renewed_at);
+        let start = match self.turns.request(pool, &upcoming) {
+            true => Start::AfterWait,
+            false if undo.is_some_and(|(undone, renewed)| undone >= renewed) => {
+                Start::AfterSnapshot
+            }
+            false => Start::Now,
+        };
+        if start != Start::Now {
+            let has_read = sent.xid.and_then(|xid| pool.first_reads().first(xid));
+            self.basis.spans_wait |= self.renewed_at.is_some() || has_read.is_some();
+            self.basis.renewed = None;
+        }
+
+        self.note_reads(access, keys);
+        start
+    }
+
+    fn note_reads(&mut self, access: &Access, keys: Option<Keys>) {
+        if let Some(keys) = keys
+            .as_ref()
+            .filter(|_| access.is_simple && access.locking == Locking::Write)
+        {
+            for locked in &mut self.locked {
+                locked.unwritten.rows.retain(|key| !keys.rows.contains(key));
+            }
+        }
+        let unwritten = match access.locking {
+            _ if !access.is_simple || self.locked.len() >= limits::MAX_SOURCES => None,
+            Locking::Read => keys,
+            _ => access.has_returning.then(Keys::default),
+        };
+        let source = |names, locks| Source {
+            names,
+            snapshot: self.basis.renewed.clone(),
+            locks,
+        };
+        let own_table = || Names::of(access.table.iter().map(|it| it.name.as_str().into()));
+        let names = match &unwritten {
+            Some(_) if access.locking == Locking::Read => &access.calls,
+            _ => &access.reads,
+        };
+        self.basis.sources.add(source(names.clone(), Locks::None));
+        match unwritten {
+            Some(unwritten) => {
+                let is_known = |known: &Locked| known.source.names == own_table();
+                if !unwritten.rows.is_empty() || !self.locked.iter().any(is_known) {
+                    let source = source(own_table(), Locks::Held);
+                    self.locked.push(Locked { source, unwritten });
+                }
+            }
+            None if access.has_returning => {
+                self.basis.sources.add(source(own_table(), Locks::None))
+            }
+            None => {}
+        }
+    }
+
+    /// Follows the release of the locks. `committed` has the keys of the changed rows, if the transaction
+    /// has committed.
+    fn unlock(&mut self, committed: Option<&BTreeSet<Vec<u8>>>) {
+        for Locked {
+            mut source,
+            unwritten,
+        } in self.locked.drain(..)
+        {
+            if committed.is_some_and(|it| unwritten.rows.iter().all(|key| it.contains(key))) {
+                continue;
+            }
+            let are_primary = unwritten.are_exact && unwritten.index.is_empty();
+            let keys = are_primary.then(|| unwritten.rows.iter().map(|key| hash(key)).collect());
+            let until = self.before_commit.clone().filter(|_| committed.is_some());
+            source.locks = until.map_or(Locks::None, |until| Locks::HeldUntil(until, keys));
+            self.basis.sources.add(source);
+        }
+    }
+
+    fn end(mut self, proxied: &Proxied, committed: Option<&BTreeSet<Vec<u8>>>) {
+        self.unlock(committed);
+        proxied.pool.first_reads().share(self.xid, &mut self.basis);
+    }
+
+    /// Whether it has locked and read a row without writing it.
+    pub(super) fn has_locked_reads(&self) -> bool {
+        self.locked.iter().any(|it| !it.unwritten.rows.is_empty())
+    }
+}
+
+/// Reads the formats and the values of a Bind.
+fn parameters(bind: &[u8]) -> Option<Vec<Parameter>> {
+    let (count, rest) = bind.split_first_chunk()?;
+    let (formats, rest) = rest.split_at_checked(2 * usize::from(u16::from_be_bytes(*count)))?;
+    let formats = formats.as_chunks().0;
+    // A single format applies to all values.
+    let is_binary = |index: usize| formats.get(index).or(formats.first()) == Some(&[0, 1]);
+    Some(Parameter::list(rest.get(2..)?, is_binary))
+}
+
+impl Proxied {
+    fn access(&self, sent: Sent<'_>) -> Arc<Access> {
+        match sent.sql {
+            Some(sql) => self.pool.access(sql, sent.values.is_some()),
+            None => Arc::new(Access::unknown(Syntax::Postgres)),
+        }
+    }
+}
+
+impl Local<'_> {
+    /// Takes over the record of a transaction that is about to commit. Call [`end`](Self::end) afterward.
+    pub fn track(&mut self, tracker: &Tracker) {
+        self.open = std::mem::take(&mut *tracker.open.lock());
+        let (open, branch) = (&mut self.open, &mut self.branch);
+        let locked = open.locked.iter().map(|it| &it.source);
+        let sources = open.basis.sources.0.iter().chain(locked);
+        branch.basis.sources = Sources(sources.cloned().collect());
+        branch.basis.spans_wait = open.basis.spans_wait;
+        branch.turns = std::mem::take(&mut open.turns);
+    }
+
+    /// Follows the commit, or its failure.
+    pub fn end(&mut self, has_committed: bool) {
+        let committed = has_committed.then_some(&self.changed_keys);
+        std::mem::take(&mut self.open).end(self.proxied, committed);
+    }
+}

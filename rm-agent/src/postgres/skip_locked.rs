@@ -1,0 +1,249 @@
+//! The conditions by which SKIP LOCKED [passes over undecided rows](crate::engine::skip_locked) on
+//! PostgreSQL.
+//!
+//! A branch can commit between the reading of the undo records and the statement, and the proxy could
+//! not take its row out of the result. So the statement also skips the rows of all transactions that
+//! had not ended before that reading, as if those still held their locks.
+
+use accede_proto::Xid;
+use sqlx::{AssertSqlSafe, Row as _, postgres::PgRow};
+
+use super::{AtConnection, AtPool, catalog::quoted_name, settings::literal, undecided, undone};
+use crate::{
+    at::{
+        codec::{UndoRecord, UndoTable},
+        image::{RowImage, join_record},
+        lock_key::{self, hash},
+        skip_locked::{Filters, Syntax, tables},
+        statement::LockedTable,
+        table::quote,
+    },
+    engine::{phase_two::finish::UNDOABLE, skip_locked::keys},
+    error::Error,
+    limits::{FUTURE_TRANSACTION_IDS, RECENT_TRANSACTION_IDS},
+};
+
+/// Returns [`Unfinished`]. A snapshot does not list the ids of savepoints, which rows carry too.
+fn unfinished_query() -> String {
+    format!(
+        "SELECT next, ARRAY(
+           SELECT pg_snapshot_xip(s)::text::int8
+           UNION SELECT id FROM generate_series(greatest(first, next - {RECENT_TRANSACTION_IDS}), next - 1) id
+           WHERE pg_xact_status(id::text::xid8) = 'in progress')
+         FROM (SELECT s, pg_snapshot_xmin(s)::text::int8, pg_snapshot_xmax(s)::text::int8
+               FROM pg_current_snapshot() s) snapshot (s, first, next)"
+    )
+}
+
+/// Returns each [`Relation`] that has the name of one of the tables.
+fn relations_query(tables: &[LockedTable]) -> String {
+    let names = Vec::from_iter(tables.iter().map(|locked| literal(&locked.table.name)));
+    format!(
+        "SELECT c.oid::int8, n.nspname::text, c.relname::text, home.nspname::text, root.relname::text,
+           ARRAY(SELECT attname::text FROM pg_catalog.pg_attribute WHERE attrelid = c.oid),
+           c.relkind IN ('r', 'p') AND NOT EXISTS (
+             SELECT FROM pg_catalog.pg_attribute, aclexplode(attacl)
+             WHERE attrelid = c.oid AND privilege_type = 'SELECT')
+         FROM pg_catalog.pg_class c JOIN pg_catalog.pg_namespace n ON n.oid = c.relnamespace
+         JOIN pg_catalog.pg_class root ON root.oid = coalesce(pg_partition_root(c.oid), c.oid)
+         JOIN pg_catalog.pg_namespace home ON home.oid = root.relnamespace
+         WHERE c.relname = ANY (ARRAY[{}]::name[]) AND c.relkind IN ('r', 'p', 'v', 'm', 'f')",
+        names.join(", ")
+    )
+}
+
+/// The ids of PostgreSQL's transactions that had not ended at some moment.
+struct Unfinished {
+    /// This id, and all higher ones.
+    next: i64,
+    running: Vec<i64>,
+}
+
+impl Unfinished {
+    fn read(row: &PgRow) -> Result<Self, sqlx::Error> {
+        Ok(Self {
+            next: row.try_get(0)?,
+            running: row.try_get(1)?,
+        })
+    }
+
+    /// The condition that none of these transactions has written a row, except the statement's own.
+    /// That is the only one whose rows are visible while it is in progress.
+    fn exclude(&self, reference: &str) -> String {
+        let (next, running) = (self.next, undone::array(self.running.iter().copied()));
+        // A row has only the lower 32 bits of an id. Take the nearest id that has them.
+        let lowest = next - (1 << 31);
+        let id = format!(
+            "({lowest} + (({reference}.xmin::text::int8 - ({lowest})) & {}))",
+            u32::MAX
+        );
+        format!(
+            "CASE WHEN {id} = ANY ('{running}'::int8[]) OR {id} BETWEEN {next} AND {} \
+             THEN pg_catalog.pg_xact_status({id}::text::xid8) = 'in progress' ELSE true END",
+            next + FUTURE_TRANSACTION_IDS
+        )
+    }
+}
+
+/// A relation that a name in the statement may mean. The statement's search path is not known here,
+/// so its conditions must be valid for each of them.
+struct Relation {
+    oid: i64,
+    schema: String,
+    name: String,
+    /// The schema and the name under which its rows are recorded, which differ for a partition.
+    root: (String, String),
+    columns: Vec<String>,
+    /// A view has no `xmin`, and a role that may select only some columns cannot read it.
+    shows_xmin: bool,
+}
+
+impl Relation {
+    fn read(row: &PgRow) -> Result<Self, sqlx::Error> {
+        Ok(Self {
+            oid: row.try_get(0)?,
+            schema: row.try_get(1)?,
+            name: row.try_get(2)?,
+            root: (row.try_get(3)?, row.try_get(4)?),
+            columns: row.try_get(5)?,
+            shows_xmin: row.try_get(6)?,
+        })
+    }
+
+    fn may_be(&self, LockedTable { table, .. }: &LockedTable) -> bool {
+        self.name == table.name
+            && table
+                .schema
+                .as_ref()
+                .is_none_or(|name| *name == self.schema)
+    }
+
+    /// The condition that a row of `locked` is none of those that branches have `written` in this
+    /// relation. It compares binary forms, because the undo records have only those.
+    fn exclude(
+        &self,
+        locked: &LockedTable,
+        namesakes: &[&Self],
+        written: &[UndoTable],
+    ) -> Option<String> {
+        let is_own = |undo: &&UndoTable| *undo.schema == self.root.0 && *undo.name == self.root.1;
+        let first = written.iter().find(is_own)?;
+        let key = || first.key.iter().map(|&position| &first.columns[position]);
+        let names = Vec::from_iter(key().map(|column| &*column.name));
+        let has_key = |relation: &&Self| {
+            let has = |name: &&str| relation.columns.iter().any(|column| column == name);
+            names.iter().all(has)
+        };
+        if !namesakes.iter().all(has_key) {
+            return None;
+        }
+        let binary = |row: &RowImage| {
+            let types = key().map(|column| column.type_oid);
+            hex::encode(join_record(types.zip(&row.values)))
+        };
+        let rows = keys(written.iter().filter(is_own), &names);
+        let column = |name: &&str| format!("{}.{}", locked.reference, quote(name));
+        Some(format!(
+            "({}::regclass::oid = {} AND pg_catalog.encode(pg_catalog.record_send(ROW({})), 'hex') \
+             = ANY ('{{{}}}'::text[])) IS NOT TRUE",
+            literal(&quoted_name(&locked.table)),
+            self.oid,
+            Vec::from_iter(names.iter().map(column)).join(", "),
+            Vec::from_iter(rows.iter().map(binary)).join(","),
+        ))
+    }
+}
+
+/// Reads the undo records on one of the agent's own connections, which sees the latest ones.
+pub(super) struct Records<'a, R> {
+    pub(super) pool: &'a AtPool,
+    /// Runs a text and returns its rows.
+    pub(super) run: R,
+    /// See [`undecided::query`].
+    pub(super) has_checkpoint: bool,
+}
+
+impl<R: Fn(String) -> F, F: Future<Output = Result<Vec<PgRow>, Error>>> Records<'_, R> {
+    /// The filters for a statement that runs under `xid`, if it needs any.
+    pub(super) async fn skip_filters(
+        &self,
+        sql: &str,
+        xid: Option<Xid>,
+    ) -> Result<Option<Filters>, Error> {
+        let (syntax, mut conditions) = (Syntax::Postgres, Vec::new());
+        let tables = tables(sql, syntax);
+        if tables.is_empty() {
+            return Ok(None);
+        }
+        let failed = || Error::database(undecided::LOOKING);
+        let rows = (self.run)(format!(
+            "{}; {}",
+            unfinished_query(),
+            relations_query(&tables)
+        ))
+        .await?;
+        let (first, rest) = rows.split_first().expect("a snapshot is one row");
+        let unfinished = Unfinished::read(first).map_err(failed())?;
+        let relations: Result<Vec<_>, _> = rest.iter().map(Relation::read).collect();
+        let relations = relations.map_err(failed())?;
+        let written = self.undecided(&relations, xid).await?;
+        for locked in tables {
+            let namesakes = Vec::from_iter(relations.iter().filter(|it| it.may_be(&locked)));
+            let by_key = |relation: &&Relation| relation.exclude(&locked, &namesakes, &written);
+            let mut own = Vec::from_iter(namesakes.iter().filter_map(by_key));
+            if !namesakes.is_empty() && namesakes.iter().all(|relation| relation.shows_xmin) {
+                own.push(unfinished.exclude(&locked.reference));
+            }
+            conditions.extend(own.into_iter().map(|condition| (locked.clone(), condition)));
+        }
+        Ok((!conditions.is_empty()).then_some(Filters { syntax, conditions }))
+    }
+
+    /// What the other undecided transactions that have written these relations can still undo.
+    async fn undecided(
+        &self,
+        relations: &[Relation],
+        xid: Option<Xid>,
+    ) -> Result<Vec<UndoTable>, Error> {
+        let key = |Relation { root, .. }: &Relation| hash(&lock_key::start(&root.0, &root.1, ""));
+        let condition = undecided::has_any(&Vec::from_iter(relations.iter().map(key)));
+        let writers = (self.run)(undecided::query(&condition, self.has_checkpoint)).await?;
+        let writers = self
+            .pool
+            .undecided_among(undecided::xids(&writers), xid)
+            .await;
+        if writers.is_empty() {
+            return Ok(Vec::new());
+        }
+        let records = format!(
+            "SELECT rollback_info FROM undo_log \
+             WHERE xid = ANY ('{}') AND log_status = {UNDOABLE} AND ({condition})",
+            undone::array(writers.into_iter())
+        );
+        let records = (self.run)(records).await?;
+        // The rollback of a damaged record is stuck whatever happens to its rows.
+        let decode = |row: &PgRow| UndoRecord::decode(&row.try_get::<Vec<u8>, _>(0).ok()?).ok();
+        Ok(records
+            .iter()
+            .filter_map(decode)
+            .flat_map(|record| record.tables)
+            .collect())
+    }
+}
+
+impl AtConnection {
+    /// The filters for a statement of the branch, if it needs any.
+    pub(super) async fn skip_filters(&mut self, sql: &str) -> Result<Option<Filters>, Error> {
+        let (xid, pool) = (self.xid(), &self.pool);
+        let run = |query: String| async move {
+            let rows = sqlx::raw_sql(AssertSqlSafe(query)).fetch_all(pool.phase_two());
+            rows.await.map_err(Error::database(undecided::LOOKING))
+        };
+        let records = Records {
+            pool,
+            run,
+            has_checkpoint: false,
+        };
+        records.skip_filters(sql, xid).await
+    }
+}
