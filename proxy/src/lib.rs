@@ -8,55 +8,45 @@
 //! locks and the commit rule are in `accede-rm-agent`.
 
 mod cancel;
-mod classify;
 mod clients;
 mod clock;
 mod config;
-mod connection;
 mod error;
-mod held;
 mod limits;
 mod listener;
 mod long_text;
 mod loss;
 mod monitoring;
 mod mysql;
-mod pipe;
-mod relay;
+mod postgres;
 #[doc(hidden)]
 pub mod server;
 mod sqlstate;
-mod statements;
 mod stream;
-mod text_cache;
 mod tls;
 mod unmarked;
 mod upstream;
 
-use std::{
-    net::SocketAddr,
-    pin::Pin,
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering},
-    },
-};
+use std::{net::SocketAddr, pin::Pin, sync::Arc};
 
-pub use accede_proxy_wire::held::Isolation;
+pub use accede_proxy_wire::postgres::held::Isolation;
+use accede_rm_agent::RmAgent;
 pub use accede_rm_agent::proxied::Mode;
-use accede_rm_agent::{AtPool, RmAgent, proxied::Proxied};
-pub use classify::classify;
 pub use config::{Address, Config, HeldConfig, MySqlConfig};
 pub use error::Error;
-pub use held::split;
 pub use limits::DRAIN;
-use parking_lot::RwLock;
+pub use postgres::{classify::classify, held::split};
 use tokio::time::timeout;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use self::{
-    classify::Classifier, clients::Clients, held::Holder, limits::START_CHECK, listener::Listener,
-    upstream::Upstream,
+    clients::Clients,
+    limits::START_CHECK,
+    listener::Listener,
+    postgres::{
+        Shared, connection,
+        held::{self, Holder},
+    },
 };
 
 /// A running proxy.
@@ -108,79 +98,6 @@ impl std::fmt::Debug for Backend {
     }
 }
 
-/// State shared by all connections to PostgreSQL.
-struct Shared {
-    /// Only a [`server::ServerProxy`] replaces it.
-    branches: RwLock<Arc<Proxied>>,
-    /// An agent serves the database. Only a [`server::ServerProxy`] runs without one.
-    is_attached: AtomicBool,
-    mode: Mode,
-    classifier: Classifier,
-    /// Writes without an XID are refused.
-    requires_transaction: bool,
-    /// Present in held mode.
-    holder: Option<Arc<Holder>>,
-    upstream: Upstream,
-    clients: Clients,
-}
-
-impl Shared {
-    /// Returns the state, and in held mode the listener for the other replicas' proxies.
-    async fn new(
-        config: &Config,
-        held: Option<&HeldConfig>,
-        pool: AtPool,
-    ) -> Result<(Self, Option<Listener>), Error> {
-        let clients = Clients::new(config, held)?;
-        let upstream = Upstream::new(&config.url)?;
-        // To the agent and the coordinator, a held session is an XA branch.
-        let mode = held.map_or(config.mode, |_| Mode::Xa);
-        let (holder, peer_listener) = match held {
-            Some(held) => Some(Holder::new(config, held, &pool).await?),
-            None => None,
-        }
-        .unzip();
-        let shared = Self {
-            branches: RwLock::new(Arc::new(Proxied::new(pool, mode))),
-            is_attached: AtomicBool::new(true),
-            mode,
-            classifier: Classifier::new(mode),
-            requires_transaction: config.requires_transaction,
-            holder: holder.map(Arc::new),
-            upstream,
-            clients,
-        };
-        Ok((shared, peer_listener))
-    }
-
-    /// Whether the capture sees the writes in the proxy's database.
-    fn is_captured(&self) -> bool {
-        self.mode == Mode::At && self.is_attached.load(Ordering::Relaxed)
-    }
-
-    fn branches(&self) -> Arc<Proxied> {
-        Arc::clone(&self.branches.read())
-    }
-
-    fn replace_pool(&self, pool: AtPool) {
-        *self.branches.write() = Arc::new(Proxied::new(pool, self.mode));
-    }
-
-    /// Checks that the database is set up for the proxy's mode.
-    async fn check(&self) -> Result<(), accede_rm_agent::Error> {
-        match &self.holder {
-            Some(holder) => holder.check(self).await,
-            None => self.branches().check().await,
-        }
-    }
-}
-
-impl std::fmt::Debug for Shared {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Shared").finish_non_exhaustive()
-    }
-}
-
 /// Boxed, because each crate that awaits an `async fn` compiles it again, with all the tasks that
 /// it spawns.
 type Starting<'a> = Pin<Box<dyn Future<Output = Result<Proxy, Error>> + Send + 'a>>;
@@ -215,7 +132,8 @@ impl Proxy {
         resource: &'a str,
     ) -> Starting<'a> {
         Box::pin(async move {
-            let (shared, peer_listener) = Shared::new(config, held, agent.pool(resource)?).await?;
+            let (shared, peer_listener) =
+                Shared::new(config, held, agent.postgres_pool(resource)?).await?;
             let shared = Arc::new(shared);
             let proxy = Self::listen(config, Backend::Postgres(Arc::clone(&shared)), agent).await?;
             if let Some(listener) = peer_listener {

@@ -12,8 +12,11 @@ use std::{
 };
 
 use accede_proxy_wire::{
-    ErrorResponse, codes,
-    startup::{self, Startup},
+    ErrorResponse,
+    postgres::{
+        codes,
+        startup::{self, Startup},
+    },
 };
 use accede_rm_agent::{AtPool, proxied::development::detached_pool};
 use tokio::sync::{Mutex, mpsc, oneshot};
@@ -23,7 +26,10 @@ pub use self::events::Event;
 use self::tap::Tap;
 pub use crate::mysql::server::MySqlServerProxy;
 use crate::{
-    Address, Config, Error, HeldConfig, Shared, connection, limits::PIPE_BYTES, listener::Listener,
+    Address, Config, Error, HeldConfig,
+    limits::PIPE_BYTES,
+    listener::Listener,
+    postgres::{Shared, connection},
     stream::Stream,
 };
 

@@ -2,7 +2,7 @@
 
 use std::{borrow::Cow, error::Error as StdError, io};
 
-use accede_proxy_wire::{ErrorResponse, codes};
+use accede_proxy_wire::{ErrorResponse, postgres::codes};
 use accede_rm_agent::{
     Error, RefusalCode,
     sqlx::{

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use accede_proxy_wire::startup;
+use accede_proxy_wire::postgres::startup;
 use accede_rm_agent::process;
 use parking_lot::Mutex;
 

@@ -3,7 +3,10 @@
 use std::io;
 
 use accede_connect::{DatabaseUrl, ServerTls, TlsMode};
-use accede_proxy_wire::{ErrorResponse, codes, startup::TLS_REQUEST};
+use accede_proxy_wire::{
+    ErrorResponse,
+    postgres::{codes, startup::TLS_REQUEST},
+};
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
     net::{TcpStream, UnixStream},

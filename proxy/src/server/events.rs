@@ -1,6 +1,6 @@
 //! Finds the statements for which a database must be prepared, or left alone.
 
-use accede_proxy_wire::{Scope, held::Kind};
+use accede_proxy_wire::{Scope, postgres::held::Kind};
 use accede_rm_agent::proxied::{Token, scan};
 
 use crate::split;

@@ -4,7 +4,7 @@ use std::{io, sync::atomic::Ordering};
 
 use accede_proxy_wire::{
     Scope,
-    message::{self, backend, frontend, string},
+    postgres::message::{self, backend, frontend, string},
 };
 use bytes::BytesMut;
 use tokio::{
@@ -15,8 +15,8 @@ use tokio::{
 
 use super::{Event, Notice, events, refusal};
 use crate::{
-    Shared,
     limits::{CLOSE_TIMEOUT, PIPE_BYTES},
+    postgres::Shared,
     stream::Stream,
 };
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::{ErrorResponse, codes};
+use crate::{ErrorResponse, postgres::codes};
 
 /// The longest message that PostgreSQL itself accepts.
 pub const MAX_MESSAGE_BYTES: usize = 1 << 30;

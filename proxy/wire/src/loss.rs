@@ -10,7 +10,7 @@ use accede_writes::{
     uncommitted::Uncommitted,
 };
 
-use crate::{ErrorResponse, codes, target::Targets};
+use crate::{ErrorResponse, postgres::codes, target::Targets};
 
 /// Writes that a global transaction would commit without.
 #[derive(Clone, Debug, PartialEq, Eq)]

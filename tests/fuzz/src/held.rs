@@ -18,7 +18,7 @@ use std::{
     time::Duration,
 };
 
-use accede_proxy_wire::{
+use accede_proxy_wire::postgres::{
     held::{Connection, Isolation, Options},
     startup,
 };

@@ -9,7 +9,7 @@ mod server;
 use accede_proto::Xid;
 use accede_proxy_wire::{
     Client, ErrorResponse, Request, Rules, Scope, Search, Session, Statement,
-    message::{self, Header, backend, frontend::*},
+    postgres::message::{self, Header, backend, frontend::*},
 };
 use bytes::BytesMut;
 
@@ -289,7 +289,7 @@ pub fn check_proxy(bytes: &[u8]) {
     let mut world = World::new();
     world.session.io.from_client.extend_from_slice(bytes);
     assert!(world.advance().err().is_none_or(|error| error.is_fatal()));
-    drop(accede_proxy_wire::startup::read(bytes));
+    drop(accede_proxy_wire::postgres::startup::read(bytes));
 }
 
 /// Generates a fuzz input: a script of client and server actions. Most scripts leave out about half

@@ -129,7 +129,7 @@ fn error_rows(file: &str) -> String {
 #[test]
 fn flags_and_errors_of_the_proxy_are_documented() {
     assert_generated(PAGE, "flags", &flag_tables(), TEST_ARGS);
-    let rows = error_rows("proxy/wire/src/codes.rs");
+    let rows = error_rows("proxy/wire/src/postgres/codes.rs");
     let table = format!("| SQLSTATE | cause | remedy |\n|---|---|---|\n{rows}");
     assert_generated(PAGE, "postgresql", &table, TEST_ARGS);
     let rows = error_rows("proxy/wire/src/mysql/codes.rs");

@@ -8,9 +8,10 @@
 //! | is anything else | refused if it destroys rows | refused | relayed, after a wait if it may write | refused |
 
 use accede_proxy_wire::{
-    Scope, guard,
+    Scope,
     loss::Writes,
     mysql::{Error, Part, Response, Shape, answer::Correction, codes, status},
+    postgres::guard,
     target,
 };
 use accede_rm_agent::proxied::mysql::normalize;

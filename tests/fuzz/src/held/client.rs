@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use accede_proxy_wire::message::{self, backend, frontend::*};
+use accede_proxy_wire::postgres::message::{self, backend, frontend::*};
 use bytes::BytesMut;
 
 use super::transaction::Transaction;

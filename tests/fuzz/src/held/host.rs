@@ -10,11 +10,14 @@ use std::{
 
 use accede_proto::Xid;
 use accede_proxy_wire::{
-    ErrorResponse, codes,
-    held::{
-        Branch, Catalog, Claim, Ended, Entry, Event, Host, Part, Pipe, Server, Undecided, Wait,
-    },
+    ErrorResponse,
     loss::Loss,
+    postgres::{
+        codes,
+        held::{
+            Branch, Catalog, Claim, Ended, Entry, Event, Host, Part, Pipe, Server, Undecided, Wait,
+        },
+    },
 };
 use bytes::{Bytes, BytesMut};
 

@@ -3,8 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use accede_proxy_wire::{
-    ErrorResponse, codes,
-    message::{self, backend::*, frontend, string},
+    ErrorResponse,
+    postgres::{
+        codes,
+        message::{self, backend::*, frontend, string},
+    },
 };
 use bytes::{Buf as _, BufMut as _, BytesMut};
 

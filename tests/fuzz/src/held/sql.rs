@@ -3,7 +3,7 @@
 use accede_proto::Xid;
 use accede_proxy_wire::{
     Scope,
-    held::{Access, Argument, Kind, Modes, Query, Select, Set, Simple, Sql},
+    postgres::held::{Access, Argument, Kind, Modes, Query, Select, Set, Simple, Sql},
 };
 use bytes::Bytes;
 

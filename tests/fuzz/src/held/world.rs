@@ -5,7 +5,7 @@ use std::{
     sync::{Mutex, MutexGuard, PoisonError},
 };
 
-use accede_proxy_wire::held::{Branch, Options, Server};
+use accede_proxy_wire::postgres::held::{Branch, Options, Server};
 
 use super::{
     client::{Client, Fate, Rows},

@@ -4,7 +4,7 @@ use std::collections::HashMap;
 
 use accede_proxy_wire::{
     ErrorResponse,
-    message::{self, Header, backend, frontend, string},
+    postgres::message::{self, Header, backend, frontend, string},
 };
 use bytes::BytesMut;
 

@@ -1,7 +1,7 @@
 //! Checks that every statement under an XID is either undone exactly or refused.
 
 use accede_proto::v1::Status;
-use accede_proxy_wire::message::frontend::*;
+use accede_proxy_wire::postgres::message::frontend::*;
 use accede_test_servers::postgres;
 use anyhow::Result;
 

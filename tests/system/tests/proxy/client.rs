@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use accede_proto::Xid;
-use accede_proxy_wire::message::{self, Header, backend, frontend, string};
+use accede_proxy_wire::postgres::message::{self, Header, backend, frontend, string};
 use accede_test_servers::relay::Stream;
 use anyhow::{Context as _, Result, bail, ensure};
 use bytes::BytesMut;

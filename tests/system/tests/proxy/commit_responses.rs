@@ -1,7 +1,7 @@
 //! Checks that the response to a commit matches what happened in the database.
 
 use accede_proto::v1::Status;
-use accede_proxy_wire::message::{backend, frontend::*};
+use accede_proxy_wire::postgres::message::{backend, frontend::*};
 use accede_test_servers::postgres::Postgres;
 use anyhow::Result;
 

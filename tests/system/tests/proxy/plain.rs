@@ -1,6 +1,6 @@
 //! Checks that a client without an XID cannot tell the proxy from the database, if its writes may run.
 
-use accede_proxy_wire::message::frontend::*;
+use accede_proxy_wire::postgres::message::frontend::*;
 use anyhow::Result;
 
 use crate::{

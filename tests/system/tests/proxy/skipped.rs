@@ -2,7 +2,7 @@
 //! waits for that transaction's decision.
 
 use accede_proto::v1::Status;
-use accede_proxy_wire::message::frontend::{BIND, EXECUTE, SYNC};
+use accede_proxy_wire::postgres::message::frontend::{BIND, EXECUTE, SYNC};
 use accede_rm_agent::schema;
 use accede_test_servers::postgres;
 use anyhow::Result;

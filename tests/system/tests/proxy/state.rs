@@ -1,6 +1,6 @@
 //! Tests what the proxy tells the packages about a connection.
 
-use accede_proxy_wire::message::frontend;
+use accede_proxy_wire::postgres::message::frontend;
 use anyhow::{Context as _, Result, ensure};
 
 use crate::{

@@ -2,7 +2,7 @@
 
 use std::{path::Path, sync::Arc};
 
-use accede_proxy_wire::startup::TLS_REQUEST;
+use accede_proxy_wire::postgres::startup::TLS_REQUEST;
 use accede_test_servers::{postgres::managed_tls, relay::Stream};
 use anyhow::Result;
 use tokio::{

@@ -5,7 +5,7 @@ use std::{
     sync::{Arc, Mutex},
 };
 
-use accede_proxy_wire::startup::TLS_REQUEST;
+use accede_proxy_wire::postgres::startup::TLS_REQUEST;
 use accede_test_servers::relay::{Connection, Direction, Relay, contains};
 use anyhow::Result;
 use tokio::{

@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 
 use accede_proto::{Xid, v1::Status};
-use accede_proxy_wire::message::frontend::CLOSE;
+use accede_proxy_wire::postgres::message::frontend::CLOSE;
 use anyhow::{Context as _, Result, ensure};
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 

@@ -1,7 +1,7 @@
 //! Checks that a held session answers each message of the protocol as the database does.
 
 use accede_proto::v1::Status;
-use accede_proxy_wire::message::{backend, frontend::*};
+use accede_proxy_wire::postgres::message::{backend, frontend::*};
 use anyhow::{Result, ensure};
 use futures_util::future::try_join_all;
 

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use accede_proxy_wire::message::{backend, frontend};
+use accede_proxy_wire::postgres::message::{backend, frontend};
 use accede_test_servers::{postgres::Postgres, until};
 use anyhow::{Context as _, Result, ensure};
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng, seq::IndexedRandom as _};

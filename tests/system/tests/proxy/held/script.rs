@@ -29,7 +29,7 @@
 use std::{collections::HashMap, time::Duration};
 
 use accede_proto::{Xid, v1::Status};
-use accede_proxy_wire::message::{backend, frontend};
+use accede_proxy_wire::postgres::message::{backend, frontend};
 use anyhow::{Context as _, Result, bail, ensure};
 
 use super::service::{CONFLICT, Database, ROLE, Service};

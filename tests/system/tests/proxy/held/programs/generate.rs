@@ -2,7 +2,7 @@
 
 use std::{fmt, ops::Range};
 
-use accede_proxy_wire::message::frontend::CLOSE;
+use accede_proxy_wire::postgres::message::frontend::CLOSE;
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng, seq::IndexedRandom as _};
 
 use crate::client::Client;
