@@ -1,5 +1,6 @@
 //! This crate's error type.
 
+pub(crate) mod codes;
 pub(crate) mod sqlx_form;
 
 use std::{sync::Arc, time::Duration};
@@ -7,7 +8,7 @@ use std::{sync::Arc, time::Duration};
 use accede_link::foreign_error::ForeignError;
 use accede_proto::Xid;
 
-use crate::{mariadb, postgres, registrar::Refused, sqlite};
+use crate::registrar::Refused;
 
 /// An error that can occur between a statement and the end of its branch.
 ///
@@ -233,7 +234,7 @@ pub enum Error {
     },
 
     /// The pool could not provide a database connection within its acquire timeout. Nothing was
-    /// done.
+    /// done. Where sqlx's error is expected, this is logged and `PoolTimedOut` is returned.
     ///
     /// Remedy: Fix the cause that the message names, then retry. If all connections were in use,
     /// raise the pool's `max_connections` or `acquire_timeout`.
@@ -468,9 +469,9 @@ pub fn is_retryable(error: &sqlx::Error) -> bool {
     if let Some(own) = Error::from_sqlx(error) {
         return own.is_retryable();
     }
-    postgres::codes::is_retryable(error)
-        || mariadb::codes::has_older_snapshot(error)
-        || sqlite::is_busy(error)
+    codes::postgres::is_retryable(error)
+        || codes::mariadb::has_older_snapshot(error)
+        || codes::sqlite::is_busy(error)
 }
 
 pub(crate) fn sql_state(error: &sqlx::Error) -> Option<String> {

@@ -18,6 +18,7 @@ mod error;
 mod global_lock;
 pub mod limits;
 pub mod mariadb;
+pub mod message;
 mod modes;
 pub mod postgres;
 #[doc(hidden)]
@@ -51,7 +52,7 @@ pub use engine::retry::retry;
 pub use engine::tables::lease::Lease;
 pub use error::{Error, is_retryable};
 pub use global_lock::{global_lock, global_lock_within};
-pub use modes::{idempotency, message, saga, tcc, three_phase};
+pub use modes::{idempotency, saga, tcc, three_phase};
 #[doc(no_inline)]
 pub use postgres::{
     AtConnection, AtPool, AtPoolBuilder, AtPoolConnection, AtSavepoint, AtTransaction,

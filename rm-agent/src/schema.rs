@@ -6,7 +6,7 @@
 use accede_link::session::ClusterId;
 use futures_util::future::BoxFuture;
 
-pub use crate::agent::adopt::{Adoption, StillOpen};
+use crate::engine::schema::{Kind, kind};
 use crate::{
     agent::adopt,
     error::Error,
@@ -15,47 +15,13 @@ use crate::{
     proxied::Mode,
     sqlite::schema as sqlite,
 };
-
-#[derive(Clone, Copy)]
-pub(crate) enum Kind {
-    Postgres,
-    MariaDb,
-    Sqlite,
-}
-
-pub(crate) fn kind(url: &str) -> Result<Kind, Error> {
-    let url = url.trim();
-    let scheme = url.split_once("://").map_or(url, |(scheme, _)| scheme);
-    match scheme {
-        "postgres" | "postgresql" => Ok(Kind::Postgres),
-        "mysql" | "mariadb" => Ok(Kind::MariaDb),
-        "sqlite" => Ok(Kind::Sqlite),
-        _ => Err(Error::Configuration(format!(
-            "unsupported database scheme in {:?}; use \
-             postgres://user:password@host:port/database, mysql://… or \
-             sqlite:///path/to/file.db",
-            accede_proto::secret::redact(url)
-        ))),
-    }
-}
-
-/// A role that can read or write Accede's tables.
-#[derive(Clone, Debug, PartialEq, Eq, serde::Serialize)]
-#[non_exhaustive]
-pub struct OtherRole {
-    /// The role's name. `PUBLIC` means every role.
-    pub role: String,
-    /// Whether the role can read any of Accede's tables, which hold images of the application's
-    /// rows.
-    pub reads: bool,
-    /// Whether the role can write any of Accede's tables, and so send messages or change what a
-    /// rollback restores.
-    pub writes: bool,
-    /// Other roles that inherit this role's privileges.
-    pub members: Vec<String>,
-    /// Statements that revoke the privileges, to be run by the tables' owner or an administrator.
-    pub statements: Vec<String>,
-}
+pub use crate::{
+    agent::adopt::{Adoption, StillOpen},
+    engine::schema::{
+        CaptureStatus, Captured, Finding, HeldProxy, KeptKey, OtherRole, ProxySupport, Refusal,
+        Severity, TableSupport,
+    },
+};
 
 /// Lists the roles that can read or write Accede's tables, except the URL's own role, the tables'
 /// owner and administrators. Changes nothing. SQLite has no roles.
@@ -103,31 +69,6 @@ pub async fn check(url: &str) -> Result<(), Error> {
     }
 }
 
-/// Which statements an AT branch can run on a table. A field is `None` if the statement is
-/// accepted.
-#[derive(Clone, Debug, PartialEq, Eq, serde::Serialize)]
-#[non_exhaustive]
-pub struct TableSupport {
-    /// The table's name, on PostgreSQL with its schema.
-    pub table: String,
-    /// Why an INSERT is refused.
-    pub insert: Option<Refusal>,
-    /// Why an UPDATE of the columns outside the primary key is refused.
-    pub update: Option<Refusal>,
-    /// Why a DELETE is refused.
-    pub delete: Option<Refusal>,
-}
-
-/// Why AT refuses a statement.
-#[derive(Clone, Debug, PartialEq, Eq, serde::Serialize)]
-#[non_exhaustive]
-pub struct Refusal {
-    /// What cannot be undone.
-    pub reason: String,
-    /// How to change the table or the statement so that AT accepts it.
-    pub advice: String,
-}
-
 /// Reports which statements AT accepts on each of the application's tables, for a pool with this
 /// URL and default settings. Runs none of the statements.
 ///
@@ -152,6 +93,8 @@ pub async fn tables(url: &str) -> Result<Vec<TableSupport>, Error> {
 /// If the scheme is unknown, or the database is unreachable, returns an error, or lacks Accede's
 /// tables.
 pub async fn adopt(url: &str, cluster: ClusterId) -> Result<Adoption, Error> {
+    // Check Accede's tables first, because that gives the clearest error for an unusable database.
+    check(url).await?;
     adopt::adopt(url, cluster).await
 }
 
@@ -165,20 +108,6 @@ pub fn print(url: &str) -> Result<&'static str, Error> {
         Kind::MariaDb => mariadb::print(),
         Kind::Sqlite => sqlite::print(),
     })
-}
-
-/// The application's tables after [`capture`].
-#[derive(Clone, Debug, PartialEq, Eq, serde::Serialize)]
-#[non_exhaustive]
-pub struct Captured {
-    /// The tables on which this call installed or repaired the capture.
-    pub added: Vec<String>,
-    /// All tables that have the capture.
-    pub captured: Vec<String>,
-    /// The tables that are excluded from the capture, so that their changes survive a rollback.
-    pub kept: Vec<String>,
-    /// The tables that lack the capture because the URL's role does not own them.
-    pub not_owned: Vec<String>,
 }
 
 /// Installs the capture on all tables of a PostgreSQL database, so that AT can undo what triggers,
@@ -195,38 +124,6 @@ pub async fn capture(url: &str, keep: &[String]) -> Result<Captured, Error> {
     postgres::capture(url, keep).await
 }
 
-/// The state of the capture in a database.
-#[derive(Clone, Debug, Default, PartialEq, Eq, serde::Serialize)]
-#[non_exhaustive]
-pub struct CaptureStatus {
-    /// Why [`capture`] must run again, if the installed capture is outdated or incomplete.
-    pub problem: Option<String>,
-    /// The foreign keys between a table whose changes survive a rollback and one whose changes are
-    /// undone.
-    pub kept_keys: Vec<KeptKey>,
-}
-
-/// A foreign key between a kept table, whose changes survive a rollback, and a table whose changes
-/// are undone. A rollback restores only one side.
-#[derive(Clone, Debug, PartialEq, Eq, serde::Serialize)]
-#[non_exhaustive]
-pub struct KeptKey {
-    /// The constraint's name.
-    pub key: String,
-    /// The referencing table, with its schema.
-    pub child: String,
-    /// The referenced table, with its schema.
-    pub parent: String,
-    /// Whether the referencing table is the one whose changes survive a rollback.
-    pub child_is_kept: bool,
-    /// Which branches are refused because of this foreign key.
-    pub consequence: String,
-    /// For INSERT, UPDATE and DELETE: whether every such statement on the referenced table can be
-    /// expected to reach the referencing table, whose changes survive a rollback.
-    #[serde(skip)]
-    pub(crate) reaches_kept: [bool; 3],
-}
-
 /// Examines what [`capture`] has installed. Changes nothing. Databases without the capture have
 /// nothing to report.
 ///
@@ -237,22 +134,6 @@ pub async fn capture_status(url: &str) -> Result<CaptureStatus, Error> {
         Kind::Postgres => postgres::capture_status(url).await,
         Kind::MariaDb | Kind::Sqlite => Ok(CaptureStatus::default()),
     }
-}
-
-/// Which statements `accede proxy` would accept on a database's tables.
-#[doc(hidden)]
-#[derive(Clone, Debug, Default, PartialEq, Eq, serde::Serialize)]
-#[non_exhaustive]
-pub struct ProxySupport {
-    /// What is wrong with the database as a whole.
-    pub problem: Option<String>,
-    /// The statements accepted on each table whose changes are undone. Empty in XA mode, which
-    /// accepts all tables.
-    pub tables: Vec<TableSupport>,
-    /// The tables that are excluded from the capture, so that their changes survive a rollback.
-    pub kept: Vec<String>,
-    /// The foreign keys between a table in `kept` and a table whose changes are undone.
-    pub kept_keys: Vec<KeptKey>,
 }
 
 /// Internal to `accede schema check --proxy`: reports which statements a proxy with this pool would
@@ -277,50 +158,6 @@ pub async fn check_mariadb_proxy(
         tables: mariadb::tables_of(&adopt::build(pool)?).await?,
         ..ProxySupport::default()
     })
-}
-
-/// The flags of `accede proxy --mode held` that decide what it needs from a database.
-#[doc(hidden)]
-#[derive(Clone, Debug)]
-pub struct HeldProxy {
-    /// Its sessions commit without being prepared.
-    pub commits_last: bool,
-    /// How many sessions it holds at most.
-    pub max_sessions: u32,
-    /// It was given the names of settings that functions compute.
-    pub copies_settings: bool,
-    /// The tables and names of triggers and rules that no global transaction fires.
-    pub allowed_triggers: Vec<(String, String)>,
-}
-
-/// How much a [`Finding`] matters.
-#[doc(hidden)]
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, serde::Serialize)]
-#[serde(rename_all = "lowercase")]
-pub enum Severity {
-    /// It fails the check.
-    Problem,
-    /// It is a problem if a global transaction reaches it.
-    Warning,
-    /// It works, but differently.
-    Note,
-}
-
-/// Something about a database that matters to held sessions.
-#[doc(hidden)]
-#[derive(Clone, Debug, PartialEq, Eq, serde::Serialize)]
-#[non_exhaustive]
-pub struct Finding {
-    /// How much it matters.
-    pub severity: Severity,
-    /// A stable name for its kind.
-    pub code: &'static str,
-    /// What happens.
-    pub reason: String,
-    /// What to do.
-    pub advice: String,
-    /// The triggers, functions or tables that it is about.
-    pub objects: Vec<String>,
 }
 
 /// Internal to `accede schema check --proxy --mode held`: reports what would fail or differ in the

@@ -13,12 +13,16 @@ use prost::Message as _;
 
 use crate::{
     AtPool, Error, Registrar,
-    agent::{Finish, Pools, Receive, StepRunner},
-    engine::phase_two::finish::{BranchKey, Ended, Job, PhaseTwoError, UndoPolicy},
+    engine::{
+        phase_two::finish::{BranchKey, Ended, Job, PhaseTwoError, UndoPolicy},
+        tables::messages::outgoing::Message,
+    },
     mariadb,
     modes::{
-        message::{Message, Subscriber},
+        message::Subscriber,
+        pools::Pools,
         saga::SagaAction,
+        served::{Finish, Receive, StepRunner},
         tcc::Tcc,
         three_phase,
     },

@@ -8,10 +8,12 @@ use super::{
     database::{BranchKey, Database, PhaseTwoError, UndoPolicy},
 };
 use crate::{
-    any::AtPool,
-    engine::phase_two::finish::PhaseTwo,
+    engine::{
+        AtPool,
+        phase_two::finish::PhaseTwo,
+        schema::{Kind, kind},
+    },
     error::{Error, failed_while},
-    schema::{Kind, kind},
 };
 
 /// An older transaction may have written a row last, so the order is by time, not by XID.

@@ -12,10 +12,12 @@ use super::{
 };
 use crate::error::failed_while;
 use crate::{
-    Error,
-    any::{AtPool, AtPoolBuilder},
-    engine::phase_two::finish::PhaseTwo,
-    schema::{self, Kind, kind},
+    engine::{
+        AtPool, AtPoolBuilder,
+        phase_two::finish::PhaseTwo,
+        schema::{Kind, kind},
+    },
+    error::Error,
 };
 
 /// The resource name of the pools that schema commands open. It is never sent to a coordinator.
@@ -76,8 +78,6 @@ impl fmt::Display for StillOpen {
 }
 
 pub(crate) async fn adopt(url: &str, to: ClusterId) -> Result<Adoption, Error> {
-    // Check Accede's tables first, because that gives the clearest error for an unusable database.
-    schema::check(url).await?;
     let to = Uuid::from_bytes(*to.as_bytes());
     match kind(url)? {
         Kind::Postgres => hand_over(&unattached_postgres(url)?, to).await,

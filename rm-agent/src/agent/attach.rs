@@ -5,7 +5,6 @@ use std::{sync::Arc, time::Duration};
 
 use accede_link::session::{
     BranchFrames, Call, ClusterId, Credentials, Role, Session, SessionError, SessionOptions,
-    SessionStatus,
 };
 use accede_proto::v1::{self, branch_request::Body as RequestBody, refusal::Code};
 use tokio::{
@@ -21,7 +20,7 @@ use super::{
     participant::Participant,
     resource::{Identity, Resource, ResourceState, Verdict},
 };
-use crate::Error;
+use crate::error::Error;
 
 /// Starts the session with the coordinator once the first resource is usable, and tracks which
 /// cluster the agent belongs to.

@@ -7,28 +7,32 @@ use accede_proto::v1::Announce;
 use futures_util::future::BoxFuture;
 
 use super::{
-    AgentLimits, Pools, RmAgent,
+    AgentLimits, RmAgent,
     database::Database,
     limits::{MAX_NAME_BYTES, MAX_RESOURCES},
     messages::{Messaging, Reader},
     participant::Participant,
-    pools::{BuiltDatabase, DatabaseSpec},
     running::{Limiters, Prepared, ServedParticipant},
 };
 use crate::{
-    AtPool, AtPoolBuilder, Error, mariadb,
+    agent::database_spec::{BuiltDatabase, DatabaseSpec},
+    modes::pools::Pools,
+};
+use crate::{
+    agent::messages::half::{Answer, HalfMessageChecker, Question},
+    error::Error,
+    mariadb,
     modes::{
         action::Unbound,
-        message::{
-            Answer, Broker, HalfMessageChecker, HandlerError, Question, Subscriber,
-            UnboundSubscriber,
-        },
+        message::{HandlerError, Subscriber, UnboundSubscriber},
         saga::{SagaAction, UnboundStep},
         tcc::Tcc,
         three_phase,
     },
+    postgres::{AtPool, AtPoolBuilder},
     sqlite,
 };
+use accede_brokers::Broker;
 
 /// A TCC or 3PC action, saga step, subscriber or half-message checker that the agent will serve.
 struct Act {
@@ -437,7 +441,7 @@ impl RmAgentBuilder {
         }
         #[cfg(feature = "schema")]
         for name in self.test_names.keys() {
-            pools.create_missing_tables(name).await?;
+            super::test_databases::create_missing_tables(&pools, name).await?;
         }
         messaging.check().await?;
         let options = SessionOptions {

@@ -10,7 +10,7 @@ use accede_link::session::ClusterId;
 use parking_lot::Mutex;
 use uuid::Uuid;
 
-use crate::Error;
+use crate::error::Error;
 
 #[derive(Default)]
 pub(super) struct Clusters(Mutex<KnownCluster>);

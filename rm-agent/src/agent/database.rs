@@ -7,12 +7,10 @@ use futures_util::future::BoxFuture;
 use uuid::Uuid;
 
 use crate::engine::phase_two::finish::Ended;
-use crate::{
-    any::AtPool,
-    engine::{
-        phase_two::{finish::PhaseTwo, ledger},
-        tables::messages,
-    },
+use crate::engine::{
+    AtPool,
+    phase_two::{finish::PhaseTwo, ledger},
+    tables::messages,
 };
 
 pub(super) use crate::engine::phase_two::finish::{
@@ -185,14 +183,14 @@ pub(super) enum CheckError {
     Unavailable(String),
     /// The database is up, but lacks Accede's tables or belongs to another cluster. An operator
     /// must act.
-    Wrong(crate::Error),
+    Wrong(crate::error::Error),
 }
 
 /// Classifies a failed database check. An error from the database or the connection may be
 /// transient; any other error needs manual repair.
-pub(super) fn classify(error: crate::Error) -> CheckError {
+pub(super) fn classify(error: crate::error::Error) -> CheckError {
     match error {
-        crate::Error::Database { .. } => CheckError::Unavailable(error.to_string()),
+        crate::error::Error::Database { .. } => CheckError::Unavailable(error.to_string()),
         other => CheckError::Wrong(other),
     }
 }
@@ -242,7 +240,7 @@ impl<DB: PhaseTwo> Database for AtPool<DB> {
         was_done: bool,
         policy: UndoPolicy,
     ) -> BoxFuture<'_, Result<(), PhaseTwoError>> {
-        DB::roll_back(self, branch, was_done, policy)
+        <DB as PhaseTwo>::roll_back(self, branch, was_done, policy)
     }
 
     fn roll_back_batch<'a>(

@@ -12,15 +12,15 @@ mod attach;
 mod builder;
 mod clusters;
 mod database;
+mod database_spec;
 mod held;
 mod limits;
-mod messages;
+pub(crate) mod messages;
 mod monitor;
 mod orders;
 mod orphans;
 mod participant;
 mod phase_two;
-mod pools;
 mod registrar;
 mod resource;
 mod role;
@@ -36,6 +36,7 @@ mod turns;
 
 use std::{fmt, sync::Arc, time::Duration};
 
+use crate::modes::pools::Pools;
 use accede_link::context::rollback::{self, RollsBack};
 pub use accede_link::session::{SessionLimits, SessionStatus};
 use accede_proto::Xid;
@@ -43,14 +44,12 @@ pub use builder::RmAgentBuilder;
 use futures_util::future::BoxFuture;
 pub use limits::AgentLimits;
 pub(crate) use messages::Coordinator;
-pub(crate) use participant::{Finish, Receive, StepRunner};
-pub(crate) use pools::{Pools, Servable};
 pub use resource::ResourceState;
 pub use status::{AgentStatus, ResourceStatus};
 
 use crate::{
-    AtPool, Error, Registrar,
-    modes::message::{HalfMessage, Message},
+    agent::messages::half::HalfMessage, engine::tables::messages::outgoing::Message, error::Error,
+    postgres::AtPool, registrar::Registrar,
 };
 use running::Running;
 

@@ -15,11 +15,12 @@ use super::{
     database::{BranchKey, Database, PhaseTwoError, UndoPolicy},
     held,
     orders::{Orders, Task, Work},
-    participant::{Finish, Participant, Receive, StepRunner},
+    participant::Participant,
     resource::{Resource, add},
     running::Limiters,
 };
 use crate::engine::phase_two::finish::{Ended, Job};
+use crate::modes::served::{Finish, Receive, StepRunner};
 use crate::{clock, registrar::held::Order};
 
 /// Maximum number of orders that are taken from the queue in one batch.

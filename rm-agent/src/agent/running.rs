@@ -31,7 +31,7 @@ use super::{
     three_phase_timeout::TimeoutResolver,
     turns::TurnSession,
 };
-use crate::{Error, Registrar};
+use crate::{error::Error, registrar::Registrar};
 
 /// The parts of an agent that are created before its connection pools, because each pool needs the
 /// `Registrar` through which its branches reach the coordinator.

@@ -26,10 +26,10 @@ use super::{
         MAX_ORPHANS, PROMISE_POLL_FACTOR, PROMISE_POLL_MAX, PROMISE_POLL_MIN,
         STANDING_QUERY_TIMEOUT,
     },
-    participant::Finish,
     phase_two::within,
     resource::{Resource, add},
 };
+use crate::modes::served::Finish;
 use crate::{clock, engine::tables::fence::Promise};
 
 /// Advances the branches of one 3PC action that have voted yes and whose order is overdue.

@@ -16,6 +16,8 @@ pub(crate) mod planning;
 pub(crate) mod pool;
 pub(crate) mod reads;
 pub(crate) mod retry;
+#[cfg(feature = "schema")]
+pub(crate) mod schema;
 pub(crate) mod skip_locked;
 pub(crate) mod standby;
 pub(crate) mod tables;

@@ -8,7 +8,7 @@ use std::{borrow::Cow, error::Error as StdError, fmt};
 use sqlx::error::{DatabaseError, ErrorKind};
 
 use super::Error;
-use crate::{postgres::codes, registrar::RefusalCode};
+use crate::{error::codes::postgres as codes, registrar::RefusalCode};
 
 /// Converts an error on its way to the application.
 pub(crate) fn for_application(error: sqlx::Error) -> sqlx::Error {

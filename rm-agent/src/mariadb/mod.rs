@@ -6,7 +6,6 @@ mod builder;
 mod cascade;
 mod catalog;
 mod change;
-pub(crate) mod codes;
 mod connection;
 mod definitions;
 mod dialect;
@@ -18,7 +17,7 @@ mod locking;
 mod missed;
 mod ordinary;
 mod own_tables;
-pub(crate) mod phase_two;
+mod phase_two;
 mod plan;
 mod pool;
 mod privileges;
@@ -43,6 +42,8 @@ mod waiting;
 mod xa;
 
 use sqlx::MySql;
+
+use crate::error::codes::mariadb as codes;
 
 use codes::error_number;
 

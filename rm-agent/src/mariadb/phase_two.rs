@@ -46,7 +46,9 @@ pub(super) fn failure(error: &sqlx::Error) -> PhaseTwoError {
         return PhaseTwoError::of_driver(error);
     };
     match number {
-        _ if is_outage(error) || is_refused_login(error) => PhaseTwoError::Unavailable { reason },
+        _ if codes::is_outage(error) || is_refused_login(error) => {
+            PhaseTwoError::Unavailable { reason }
+        }
         codes::LOCK_WAIT_TIMEOUT | codes::LOCK_NOWAIT | codes::LOCK_DEADLOCK => {
             PhaseTwoError::locked()
         }
@@ -70,32 +72,6 @@ pub(super) fn failure(error: &sqlx::Error) -> PhaseTwoError {
         )),
         _ => PhaseTwoError::Failed { reason },
     }
-}
-
-/// Whether the error means that the database currently accepts no writes from any client. That is
-/// treated like a server that does not respond.
-pub(crate) fn is_outage(error: &sqlx::Error) -> bool {
-    if error
-        .as_database_error()
-        .is_some_and(accede_connect::is_tunnel_failure)
-    {
-        return true;
-    }
-    matches!(
-        error_number(error).unwrap_or_default(),
-        // The server accepts no more sessions, or none from this host or user.
-        codes::CON_COUNT_ERROR | codes::HOST_IS_BLOCKED | codes::CANT_CREATE_THREAD | codes::TOO_MANY_USER_CONNECTIONS | codes::USER_LIMIT_REACHED
-        // The server is shutting down, or has ended the session.
-        | codes::SERVER_SHUTDOWN | codes::CONNECTION_KILLED | codes::CLIENT_INTERACTION_TIMEOUT
-        // The server is read-only, during a failover or a repair.
-        | codes::OPTION_PREVENTS_STATEMENT | codes::CANT_EXECUTE_IN_READ_ONLY_TRANSACTION | codes::READ_ONLY_MODE
-        // The disk, a tablespace or the memory is full.
-        | codes::DISK_FULL | codes::OUTOFMEMORY | codes::OUT_OF_RESOURCES | codes::RECORD_FILE_FULL
-        // The node is not in its Galera cluster, or left it during a commit.
-        | codes::UNKNOWN_COM | codes::ERROR_DURING_COMMIT
-        // The server hangs: a wait for a row lock would have timed out much earlier.
-        | codes::STATEMENT_TIMEOUT | codes::QUERY_TIMEOUT
-    )
 }
 
 /// Sends SQL that begins with START TRANSACTION, and returns the last row that it produces.

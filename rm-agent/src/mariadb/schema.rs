@@ -5,17 +5,17 @@ mod roles;
 use std::sync::Arc;
 
 use accede_connect::Login;
-use sqlx::{MySqlPool, Row as _, mysql::MySqlConnectOptions};
+use sqlx::{MySqlPool, mysql::MySqlConnectOptions};
 
 use super::{AtPool, plan::Planner, privileges, session::NEUTRAL_SETTINGS, start_check};
 use crate::{
     engine::{
         planning::{allowed::Allowed, samples::Samples},
         pool::single,
+        schema::{OtherRole, Refusal, TableSupport},
         tables::own_tables,
     },
     error::Error,
-    schema::{OtherRole, Refusal, TableSupport},
 };
 
 /// The migrations that this library ships; [`create`] runs the same text.

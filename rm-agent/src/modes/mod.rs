@@ -2,7 +2,9 @@
 
 pub(crate) mod action;
 pub mod idempotency;
-pub mod message;
+pub(crate) mod message;
+pub(crate) mod pools;
 pub mod saga;
+pub(crate) mod served;
 pub mod tcc;
 pub mod three_phase;

@@ -5,12 +5,12 @@ use futures_util::future::BoxFuture;
 use sqlx::{AssertSqlSafe, PgConnection, Postgres, postgres::PgQueryResult};
 
 use super::{AtPool, connection::PooledConnection};
-use crate::{
-    engine::{
-        dialect::Driver as _,
-        tables::messages::outbox::{self, INSERT, NewRow},
+use crate::engine::{
+    dialect::Driver as _,
+    tables::messages::{
+        outbox::{self, INSERT, NewRow},
+        outgoing::Message,
     },
-    modes::message::Message,
 };
 
 pub(super) fn write<'c>(

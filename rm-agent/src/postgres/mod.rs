@@ -6,7 +6,6 @@ mod builder;
 mod capture;
 mod cascade;
 mod catalog;
-pub(crate) mod codes;
 mod commit;
 mod connection;
 mod dialect;
@@ -16,7 +15,7 @@ mod messages;
 mod missed;
 mod ordinary;
 mod own_tables;
-pub(crate) mod phase_two;
+mod phase_two;
 mod plan;
 mod pool;
 mod pooler;
@@ -36,6 +35,8 @@ mod values;
 mod xa;
 
 use sqlx::Postgres;
+
+use crate::error::codes::postgres as codes;
 
 type Branch = crate::engine::transaction::branch::Branch<Postgres>;
 type Statement = crate::engine::transaction::statement::Statement<Postgres>;

@@ -25,14 +25,13 @@ use crate::{
             finish::{BranchKey, PhaseTwoError},
         },
         tables::{
-            messages::{RowKey, outbox::NewRow},
+            messages::{RowKey, outbox::NewRow, outgoing::Message},
             own_tables::{Begun, Opened, OwnTables, Refusal, answered, look_over_network},
         },
         transaction::outcome::NotCommitted,
     },
     error::{Error, sql_state},
     limits,
-    modes::message::Message,
 };
 
 fn ids(rows: &[RowKey]) -> String {

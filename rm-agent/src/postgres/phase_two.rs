@@ -19,11 +19,7 @@ mod type_oids;
 mod xa;
 
 use futures_util::future::BoxFuture;
-use sqlx::{
-    Postgres, Row as _,
-    error::{DatabaseError, ErrorKind},
-    postgres::{PgDatabaseError, PgRow},
-};
+use sqlx::{Postgres, Row as _, error::ErrorKind, postgres::PgRow};
 
 pub(crate) use batch::roll_back_batch;
 #[cfg(test)]
@@ -34,11 +30,8 @@ use self::{
     migration::{ALTERED_MEANWHILE, UndoContext},
 };
 use super::{
-    AtPool, codes,
-    connection::PooledConnection,
-    pooler::PHASE_TWO_SETTINGS,
-    standby,
-    values::{is_malformed_parameter, is_rejected_value},
+    AtPool, codes, connection::PooledConnection, pooler::PHASE_TWO_SETTINGS, standby,
+    values::is_rejected_value,
 };
 pub(crate) use crate::engine::phase_two::finish::{BranchKey, PhaseTwoError, UndoPolicy};
 use crate::{
@@ -55,27 +48,6 @@ impl From<sqlx::Error> for PhaseTwoError {
     fn from(error: sqlx::Error) -> Self {
         failure(&error)
     }
-}
-
-/// Whether the error means that the database is temporarily unavailable. That is not the branch's
-/// fault, and passes without any repair of the branch.
-pub(crate) fn is_outage(error: &sqlx::Error) -> bool {
-    let is_postgres =
-        |error: &&dyn DatabaseError| error.try_downcast_ref::<PgDatabaseError>().is_some();
-    let code = error
-        .as_database_error()
-        .filter(is_postgres)
-        .and_then(DatabaseError::code);
-    code.is_some_and(|code| is_outage_code(&code)) && !is_malformed_parameter(error)
-}
-
-fn is_outage_code(code: &str) -> bool {
-    // A connection failure; a server that is starting or stopping; a server that is out of memory,
-    // disk space or connections.
-    ["08", "57P", "53"].iter().any(|class| code.starts_with(class))
-        // A read-only server, during a switchover or because its disk is full; a server that cannot
-        // read its files.
-        || matches!(code, codes::READ_ONLY_SQL_TRANSACTION | codes::IO_ERROR)
 }
 
 /// The database's message alone. sqlx appends a line number of PostgreSQL's source code.
@@ -96,7 +68,7 @@ pub(super) fn failure(error: &sqlx::Error) -> PhaseTwoError {
         .as_database_error()
         .is_some_and(|database| database.kind() != ErrorKind::Other);
     match state.as_str() {
-        _ if is_outage(error) || accede_connect::is_refused_login(error) => {
+        _ if codes::is_outage(error) || accede_connect::is_refused_login(error) => {
             PhaseTwoError::Unavailable { reason }
         }
         _ if reason.contains(ALTERED_MEANWHILE) => PhaseTwoError::Failed {

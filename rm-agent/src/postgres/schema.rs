@@ -8,7 +8,7 @@ mod proxy;
 mod roles;
 
 use accede_connect::Login;
-use sqlx::{AssertSqlSafe, PgPool, Row as _, postgres::PgConnectOptions};
+use sqlx::{AssertSqlSafe, PgPool, postgres::PgConnectOptions};
 
 pub(crate) use self::proxy::check as check_proxy;
 pub(crate) use super::capture::install::migration as print_capture;
@@ -17,9 +17,9 @@ use crate::{
     engine::{
         planning::{allowed::Allowed, samples::Samples},
         pool::single,
+        schema::{CaptureStatus, Captured, Finding, HeldProxy, OtherRole, TableSupport},
     },
     error::Error,
-    schema::{CaptureStatus, Captured, Finding, HeldProxy, OtherRole, TableSupport},
 };
 
 /// The migrations that this library ships; [`create`] runs the same text.
@@ -102,6 +102,7 @@ pub(crate) async fn check(url: &str) -> Result<(), Error> {
     let check = async {
         start_check::check(&pool).await?;
         start_check::check_fences(&pool).await?;
+        start_check::check_capture(&pool).await?;
         damage::check(&pool).await
     };
     let checked = check.await;

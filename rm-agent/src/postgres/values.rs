@@ -7,7 +7,7 @@ use sqlx::{
     Connection as _, Encode, PgConnection, Postgres, Type,
     encode::IsNull,
     error::BoxDynError,
-    postgres::{PgArgumentBuffer, PgDatabaseError, PgRow, PgSeverity, PgTypeInfo, types::Oid},
+    postgres::{PgArgumentBuffer, PgDatabaseError, PgRow, PgTypeInfo, types::Oid},
 };
 
 use super::codes;
@@ -130,21 +130,11 @@ pub(super) fn for_table(sql: String, table: &Table, more: impl Hash) -> String {
     keyed(sql, &(table.oid, types, numbers, more))
 }
 
-/// Whether the server has rejected a parameter as malformed. A pooler reports its own failures with
-/// the same code, but without the name of a server routine.
-pub(super) fn is_malformed_parameter(error: &sqlx::Error) -> bool {
-    of_server(error).is_some_and(|error| {
-        error.code() == codes::PROTOCOL_VIOLATION
-            && error.severity() == PgSeverity::Error
-            && error.routine().is_some()
-    })
-}
-
 /// Whether the database has refused a value: it is malformed, invalid for its type, or violates a
 /// constraint. Some receive functions report that as an internal error.
 pub(super) fn is_rejected_value(error: &sqlx::Error) -> bool {
     let state = sql_state(error).unwrap_or_default();
-    is_malformed_parameter(error)
+    codes::is_malformed_parameter(error)
         || state.starts_with("22")
         || state.starts_with("23")
         || state == codes::INTERNAL_ERROR && names_parameter(error)

@@ -4,13 +4,13 @@ use std::{borrow::Cow, ops::Range};
 
 use super::Token;
 use crate::{
-    Error,
     at::{
         mysql::{lexer, text},
         skip_locked::{self, Syntax},
         statement::Unsupported,
         token::{TokenKind, too_many_tokens},
     },
+    error::Error,
     limits,
 };
 pub use crate::{

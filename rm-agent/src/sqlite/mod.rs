@@ -29,7 +29,8 @@ mod start_check;
 mod write_queue;
 
 use sqlx::Sqlite;
-use sqlx_sqlite::SqliteError;
+
+use crate::error::codes::sqlite::{error_number, is_busy};
 
 type Branch = crate::engine::transaction::branch::Branch<Sqlite>;
 type Statement = crate::engine::transaction::statement::Statement<Sqlite>;
@@ -67,19 +68,6 @@ pub type AtPoolConnection = crate::engine::transaction::AtPoolConnection<Sqlite>
 
 /// A savepoint in an [`AtTransaction`], which can be rolled back on its own.
 pub type AtSavepoint<'t> = crate::engine::transaction::savepoint::AtSavepoint<'t, Sqlite>;
-
-/// SQLite's extended error code; `None` if the error did not come from SQLite.
-pub(crate) fn error_number(error: &sqlx::Error) -> Option<i32> {
-    let database = error.as_database_error()?;
-    database
-        .try_downcast_ref::<SqliteError>()
-        .and_then(|error| sqlx::error::DatabaseError::code(error)?.parse().ok())
-}
-
-/// Whether another connection has the database's write lock.
-pub(crate) fn is_busy(error: &sqlx::Error) -> bool {
-    matches!(error_number(error).map(|number| number & 0xff), Some(5 | 6))
-}
 
 /// `SQLITE_CONSTRAINT_NOTNULL`.
 const NOT_NULL: i32 = 1299;

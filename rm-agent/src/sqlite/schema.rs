@@ -3,16 +3,18 @@
 use std::str::FromStr as _;
 
 use sqlx::{
-    Row as _, SqlitePool,
+    SqlitePool,
     sqlite::{SqliteConnectOptions, SqliteJournalMode, SqlitePoolOptions},
 };
 
 use super::{catalog, plan::plan, start_check};
 use crate::{
-    engine::planning::{allowed::Allowed, samples::Samples},
+    engine::{
+        planning::{allowed::Allowed, samples::Samples},
+        schema::TableSupport,
+    },
     error::Error,
     limits,
-    schema::TableSupport,
 };
 
 /// The migrations that this library ships; [`create`] runs the same text.

@@ -1,6 +1,7 @@
 //! Tests the agent with a real PostgreSQL or MariaDB server and a scripted coordinator.
 
 mod fences;
+mod floors;
 mod held;
 mod retryable;
 mod servers;

@@ -20,12 +20,12 @@ use super::{
     relay::{Outcomes, Transport},
 };
 use crate::{
-    RefusalCode, Refused,
     agent::{
         limits::PUBLISH,
         registrar::refused,
         resource::{Resource, ResourceState},
     },
+    registrar::{RefusalCode, Refused},
 };
 
 /// A handle to the agent's session, which is `None` until the session has started.

@@ -3,8 +3,11 @@
 
 mod broker;
 mod coordinator;
+pub(crate) mod half;
 mod lease;
 mod maintenance;
+#[cfg(feature = "schema")]
+pub(crate) mod operator;
 mod reader;
 mod relay;
 
@@ -24,8 +27,8 @@ use self::{
 };
 use super::{limits::BROKER_STARTUP_TIMEOUT, resource::Resource};
 use crate::{
-    Error,
     engine::tables::messages::{MessageTables, no_table},
+    error::Error,
 };
 
 /// An error after which the operation is retried with a delay.

@@ -22,7 +22,6 @@ use tokio_util::sync::CancellationToken;
 use super::{BoxError, lease::Lease};
 use crate::{
     agent::{
-        Receive,
         limits::{PARKED_OUTAGE_PAUSE, RELAY_IDLE_FACTOR, RELAY_IDLE_LONGEST, RELAY_PAUSE},
         phase_two::run_handler_within,
     },
@@ -35,6 +34,7 @@ use crate::{
             parked::{Due, ParkReason, key_id},
         },
     },
+    modes::served::Receive,
 };
 
 pub(in crate::agent) struct Reader {

@@ -4,11 +4,9 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 
-use super::{
-    super::{Finish, database::*},
-    *,
-};
+use super::{super::database::*, *};
 use crate::engine::phase_two::finish::{Ended, Job};
+use crate::modes::served::Finish;
 
 /// An action that records its calls and returns the result that the test has set.
 struct Recorder {

@@ -6,12 +6,10 @@ use accede_rules::three_phase::{Knows, May, Phase, may};
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 
-use super::{
-    super::{Finish, database::*},
-    *,
-};
+use super::{super::database::*, *};
 use crate::engine::phase_two::finish::{Ended, Job};
 use crate::engine::tables::fence::Promise;
+use crate::modes::served::Finish;
 
 /// A 3PC participant that keeps its promises (yes votes) in memory.
 #[derive(Default)]

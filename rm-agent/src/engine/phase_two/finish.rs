@@ -9,7 +9,7 @@ use uuid::Uuid;
 
 use crate::{
     engine::{pool::AtPool, tables::own_tables::OwnTables},
-    mariadb, postgres,
+    error::codes::{mariadb, postgres},
 };
 
 /// The status of an unfinished branch's row, in both `undo_log` and `accede_fence`.
@@ -127,8 +127,8 @@ impl PhaseTwoError {
             | sqlx::Error::PoolClosed
             | sqlx::Error::WorkerCrashed => Self::Unavailable { reason },
             _ if accede_connect::is_refused_login(error)
-                || postgres::phase_two::is_outage(error)
-                || mariadb::phase_two::is_outage(error) =>
+                || postgres::is_outage(error)
+                || mariadb::is_outage(error) =>
             {
                 Self::Unavailable { reason }
             }

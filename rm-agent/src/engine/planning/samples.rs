@@ -3,9 +3,12 @@
 use sqlx::Pool;
 
 use crate::{
-    engine::{dialect::Dialect, tables::own_tables},
+    engine::{
+        dialect::Dialect,
+        schema::{Refusal, TableSupport},
+        tables::own_tables,
+    },
     error::Error,
-    schema::{Refusal, TableSupport},
 };
 
 /// A sample INSERT, UPDATE and DELETE for one table, which are planned to find out whether AT

@@ -336,7 +336,7 @@ impl<DB: Poolable> PooledConnection<DB> {
         }
         // Close before acquiring, because the pool may allow only one connection.
         self.close().await;
-        self.connection = Some(crate::suspend(pool.acquire()).await?);
+        self.connection = Some(accede_link::context::suspend(pool.acquire()).await?);
         self.clean();
         self.session = DB::Session::default();
         self.checkouts = 0;

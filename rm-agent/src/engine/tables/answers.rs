@@ -11,8 +11,8 @@ use uuid::Uuid;
 
 use super::messages::inbox::InboxTables;
 use crate::{
-    Error,
-    engine::{pool::AtPool, retry},
+    engine::{pool::AtPool, retry::retry},
+    error::Error,
 };
 
 impl<DB: InboxTables> HasAnswers for AtPool<DB> {

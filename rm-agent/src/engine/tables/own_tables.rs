@@ -20,7 +20,8 @@ use crate::engine::{
     transaction::outcome::NotCommitted,
 };
 use crate::{
-    at::advice::how_to_publish, error::Error, limits::DATABASE_SILENCE, modes::message::Message,
+    at::advice::how_to_publish, engine::tables::messages::outgoing::Message, error::Error,
+    limits::DATABASE_SILENCE,
 };
 
 /// The tables that a branch must not write, because it would change its own bookkeeping.

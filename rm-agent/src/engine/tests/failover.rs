@@ -9,7 +9,7 @@ use crate::{
         outbox::{Disposition, Outbox as _},
         parked::{ParkReason, Parked as _},
     },
-    modes::message::{self, Message, Publish as _, Repair},
+    message::{self, Message, Publish as _, Repair},
 };
 
 impl<DB: TestDatabase> Fixture<DB> {

@@ -13,7 +13,6 @@ use super::STOCK;
 use super::registrar::TestRegistrar;
 use crate::{
     Error, RmAgent, RmAgentBuilder,
-    agent::Servable,
     engine::{
         AtPool, AtPoolBuilder,
         phase_two::{
@@ -21,6 +20,7 @@ use crate::{
             ledger,
         },
     },
+    modes::pools::Servable,
 };
 
 /// A kind of database.

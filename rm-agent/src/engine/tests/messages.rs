@@ -28,7 +28,7 @@ use crate::{
         },
     },
     limits,
-    modes::message::{self, Message, Publish as _, Repair},
+    message::{self, Message, Publish as _, Repair},
 };
 
 fn placed(order: u64) -> Message {

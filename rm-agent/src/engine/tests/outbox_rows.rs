@@ -6,7 +6,7 @@ use crate::{
         MessageTables as _,
         outbox::{Disposition, Outbox as _},
     },
-    modes::message::{Message, Publish as _},
+    message::{Message, Publish as _},
     schema,
 };
 
@@ -147,7 +147,7 @@ pub(super) async fn old_outbox_migrates_and_its_invalid_rows_block_no_others<DB:
         limit: 100,
         ..Default::default()
     };
-    let stuck = crate::modes::message::waiting(&f.url, &wanted)
+    let stuck = crate::message::waiting(&f.url, &wanted)
         .await
         .expect("readable");
     assert_eq!(stuck.messages.len(), bad.len());

@@ -18,7 +18,6 @@ use uuid::Uuid;
 
 use super::{Fixture, STOCK, TestDatabase, key, messages::give_up, run, stuck, xa::SOON, xid};
 use crate::{
-    agent::{Pools, Receive},
     engine::{
         FencedTransaction,
         phase_two::{finish::PhaseTwoError, ledger},
@@ -33,10 +32,11 @@ use crate::{
             },
         },
     },
-    modes::message::{
+    message::{
         self, Envelope, EnvelopeHandlers, HandlerError, Message, MessageHandler, Publish as _,
         Received, Subscriber,
     },
+    modes::{pools::Pools, served::Receive},
 };
 
 /// A message handler that counts its calls, and fails a set number of times.

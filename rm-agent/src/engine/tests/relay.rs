@@ -16,7 +16,7 @@ use super::{
 };
 use crate::{
     engine::tables::messages::lease::{LeaseCandidate, Leases as _},
-    modes::message::{self, Message, Publish as _, Repair},
+    message::{self, Message, Publish as _, Repair},
 };
 
 /// Waits for the agent's next publish request.

@@ -23,14 +23,17 @@ use super::{
     xid,
 };
 use crate::{
-    agent::{Pools, StepRunner},
     engine::{
         AtPool, FencedTransaction,
         phase_two::finish::{BranchKey, Ended, PhaseTwoError, UndoPolicy},
         tables::fence::Fences,
     },
     limits,
-    modes::saga::{HandlerError, SagaAction, SagaStep, StepInput},
+    modes::{
+        pools::Pools,
+        saga::{HandlerError, SagaAction, SagaStep, StepInput},
+        served::StepRunner,
+    },
 };
 
 const CHECK: (bool, UndoPolicy) = (false, UndoPolicy::Check);

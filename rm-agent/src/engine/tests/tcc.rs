@@ -22,7 +22,6 @@ use super::{
 };
 use crate::{
     Error, RefusalCode,
-    agent::{Finish, Pools},
     engine::{
         AtPool, FencedTransaction,
         phase_two::{
@@ -31,7 +30,11 @@ use crate::{
         },
     },
     limits,
-    modes::tcc::{HandlerError, Tcc, TccAction},
+    modes::{
+        pools::Pools,
+        served::Finish,
+        tcc::{HandlerError, Tcc, TccAction},
+    },
 };
 
 /// Accounts with 100 each, of which none is frozen.

@@ -14,13 +14,16 @@ use super::{
 };
 use crate::{
     Error,
-    agent::{Finish, Pools},
     engine::{
         AtPool, FencedTransaction,
         phase_two::finish::{Ended, Job, PhaseTwoError, UndoPolicy},
         tables::fence::Promise,
     },
-    modes::three_phase::{HandlerError, Participant, ThreePhase},
+    modes::{
+        pools::Pools,
+        served::Finish,
+        three_phase::{HandlerError, Participant, ThreePhase},
+    },
 };
 
 #[derive(Clone, Debug, Serialize, Deserialize)]

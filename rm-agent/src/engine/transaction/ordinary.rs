@@ -299,7 +299,7 @@ impl<DB: Dialect> AtConnection<DB> {
             ..
         } = self;
         let steps = pooled.fetch_many(statement).inspect_err(|error| {
-            *retryable = crate::is_retryable(error);
+            *retryable = crate::error::is_retryable(error);
             if !DB::is_statement_level_error(error) && !DB::continues_after(error) {
                 *state = State::Broken(accede_connect::explain(error));
                 *is_aborted = DB::aborts(error);

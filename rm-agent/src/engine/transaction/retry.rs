@@ -123,7 +123,7 @@ impl Retry {
     /// Whether to retry after this error.
     pub(crate) fn may_retry(&mut self, error: &sqlx::Error) -> bool {
         self.note_holder(holder_in(error));
-        self.has_attempts() && crate::is_retryable(error) && !stays_stale(error)
+        self.has_attempts() && crate::error::is_retryable(error) && !stays_stale(error)
     }
 
     /// Whether another attempt is allowed. Attempts continue until the timeout, because a

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use sqlx::{AssertSqlSafe, MySqlPool, Row as _};
 
-use crate::{engine::tables::own_tables::all_names, schema::OtherRole};
+use crate::engine::{schema::OtherRole, tables::own_tables::all_names};
 
 /// The query for grantee, privilege, database and table. An empty database or table means all.
 fn grants() -> String {

@@ -9,11 +9,10 @@ use futures_util::future::join;
 
 use super::{Action, Call, Engine, KeepsPromises, arguments, no_step, run_handler, sealed};
 use crate::{
-    agent::{Pools, Servable},
-    any::AtPool,
     cancel_points::cancel_point,
     clock,
     engine::{
+        AtPool,
         phase_two::finish::{BranchKey, Ended, Job, PhaseTwoError, UndoPolicy},
         tables::fence::{FencedTransaction, Fences, Promise, Status, Tried},
         transaction::{
@@ -23,6 +22,7 @@ use crate::{
     },
     error::Error,
     limits,
+    modes::pools::{Pools, Servable},
 };
 
 /// Runs an action's handlers in transactions of the pool `F`, whose database stores the fences.

@@ -26,7 +26,6 @@ pub use self::{error::HandlerError, unfenced::Unfenced};
 pub(crate) use fenced::HasFences;
 
 use crate::{
-    agent::{Finish, Pools},
     cancel_points::{cancel_point, handler_returned},
     engine::{
         phase_two::finish::{BranchKey, Ended, Job, PhaseTwoError},
@@ -34,6 +33,7 @@ use crate::{
         transaction::writes,
     },
     error::Error,
+    modes::{pools::Pools, served::Finish},
     registrar::{Registrar, Registration},
 };
 
@@ -118,7 +118,7 @@ pub trait KeepsPromises: sealed::TransactionKind {}
 
 pub(crate) mod sealed {
     use super::Engine;
-    use crate::{agent::Pools, error::Error};
+    use crate::{error::Error, modes::pools::Pools};
 
     pub(crate) trait TransactionKind: Sized + Send + 'static {
         type Engine: Engine<Self>;

@@ -8,13 +8,13 @@ use accede_rules::three_phase::{Knows, May};
 
 use super::{Action, Call, Engine, arguments, fenced::try_wait_limit, run_handler, sealed};
 use crate::{
-    agent::Pools,
     engine::{
         phase_two::finish::{BranchKey, Ended, Job, PhaseTwoError, UndoPolicy},
         tables::fence::Promise,
         transaction::outcome::Outcome,
     },
     error::Error,
+    modes::pools::Pools,
 };
 
 /// Identifies the branch to handlers that use no database managed by this library.

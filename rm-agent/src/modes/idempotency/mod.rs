@@ -18,11 +18,10 @@ use uuid::Uuid;
 
 pub use self::service::Idempotent;
 use crate::{
-    Error,
-    any::{AtConnection, AtPool, AtTransaction},
-    current_xid,
-    engine::tables::messages::inbox::InboxTables,
+    engine::{AtConnection, AtPool, AtTransaction, tables::messages::inbox::InboxTables},
+    error::Error,
 };
+use accede_link::context::current_xid;
 
 /// The values of the subscription column under which `accede_inbox` stores the idempotency keys of
 /// requests and the tokens that were issued.

@@ -10,10 +10,9 @@ use serde::de::DeserializeOwned;
 
 use super::{HandlerError, Received, Subscriber, UnboundSubscriber, unreadable};
 use crate::{
-    agent::{Pools, Receive},
     engine::{phase_two::finish::PhaseTwoError, tables::messages::MessageTables},
     error::Error,
-    modes::action::run_handler,
+    modes::{action::run_handler, pools::Pools, served::Receive},
 };
 
 /// A received message for a handler that begins a global transaction. To read it,

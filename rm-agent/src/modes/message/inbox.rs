@@ -12,10 +12,12 @@ use tracing::Instrument as _;
 
 use super::{Bound, MessageHandler, Received, received, unreadable};
 use crate::{
-    agent::Receive,
     engine::{phase_two::finish::PhaseTwoError, tables::fence::Fences},
     limits,
-    modes::action::{HasFences, run_handler},
+    modes::{
+        action::{HasFences, run_handler},
+        served::Receive,
+    },
 };
 
 type FencesOf<H> = <<H as MessageHandler>::Transaction as HasFences>::Fences;

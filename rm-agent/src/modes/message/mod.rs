@@ -1,25 +1,9 @@
-//! Reliable messages: a service changes its rows and publishes a message in one local transaction,
-//! and each subscriber's work takes effect exactly once.
-//!
-//! [`Publish::publish`] writes a [`Message`] to the table `accede_outbox` in any local transaction.
-//! A message written inside a global transaction waits for the decision, and is deleted unsent on
-//! rollback. The database's agent relays messages to the coordinator, which delivers each one to
-//! every subscription of its topic. A [`Subscriber`]'s handler runs in a local transaction that
-//! also writes a row to `accede_inbox`, so a duplicate has no effect. A handler that begins a
-//! global transaction receives an [`Envelope`] and opens it inside that transaction.
-//!
-//! A [`Broker`] can carry the messages instead of the coordinator. For work outside a database, use
-//! a [`HalfMessage`].
+//! Subscribers, whose handlers take effect once for each message.
 
 mod envelope;
-mod half;
 mod handlers;
 mod inbox;
-#[cfg(feature = "schema")]
-mod operator;
-mod outgoing;
-mod publish;
-mod received;
+pub(crate) mod received;
 
 use std::{
     fmt,
@@ -27,29 +11,19 @@ use std::{
     sync::{Arc, OnceLock},
 };
 
-pub use accede_brokers::Broker;
 use serde::de::DeserializeOwned;
 
 pub use self::{
     envelope::{Envelope, EnvelopeHandlers, OnEnvelope},
-    half::{Answer, HalfMessage, Question},
     handlers::{MessageHandlers, OnMessage},
-    outgoing::{Message, MessageId},
-    publish::Publish,
     received::Received,
 };
-pub(crate) use self::{half::HalfMessageChecker, outgoing::check};
-#[cfg(feature = "schema")]
-pub use crate::engine::tables::messages::operator::Repair;
 pub use crate::modes::tcc::HandlerError;
 use crate::{
-    agent::{Pools, Receive},
     engine::phase_two::finish::PhaseTwoError,
     error::Error,
-    modes::{action::HasFences, saga::StepTransaction},
+    modes::{action::HasFences, pools::Pools, saga::StepTransaction, served::Receive},
 };
-#[cfg(feature = "schema")]
-pub use operator::{repair, repair_all, waiting};
 
 /// Used only by the code that `#[subscriber]` generates.
 #[doc(hidden)]
@@ -164,7 +138,7 @@ impl<H: MessageHandler> UnboundSubscriber for Bound<H> {
     }
 }
 
-fn unreadable(subscription: &str, topic: &str, why: &str) -> PhaseTwoError {
+pub(crate) fn unreadable(subscription: &str, topic: &str, why: &str) -> PhaseTwoError {
     PhaseTwoError::stuck(format!(
         "the subscription {subscription:?} cannot read a message to {topic:?}: {why}; deploy \
          a service that can read it and retry the message, or drop it"

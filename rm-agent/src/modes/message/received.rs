@@ -9,7 +9,7 @@ use accede_proto::{Xid, v1::MessageDelivery};
 use serde::de::DeserializeOwned;
 use uuid::Uuid;
 
-use super::MessageId;
+use crate::engine::tables::messages::outgoing::MessageId;
 
 /// A received message.
 #[derive(Clone, Debug)]
@@ -32,7 +32,7 @@ impl<T: DeserializeOwned> Received<T> {
     ///
     /// # Errors
     /// The reason why the delivery cannot be decoded.
-    pub(super) fn read(delivery: MessageDelivery, xid: Option<Xid>) -> Result<Self, String> {
+    pub(crate) fn read(delivery: MessageDelivery, xid: Option<Xid>) -> Result<Self, String> {
         let headers = match &*delivery.headers {
             "" => BTreeMap::new(),
             headers => serde_json::from_str(headers).map_err(|error| {
@@ -88,7 +88,7 @@ impl<T> Received<T> {
 ///
 /// # Errors
 /// The reason why the bytes are not a valid ID.
-pub(super) fn id(bytes: &[u8]) -> Result<MessageId, String> {
+pub(crate) fn id(bytes: &[u8]) -> Result<MessageId, String> {
     let id = Uuid::from_slice(bytes);
     id.map(MessageId)
         .map_err(|error| format!("its id is not a UUID: {error}"))

@@ -9,14 +9,16 @@ use futures_util::future::BoxFuture;
 
 use super::{Bound, HandlerError, SagaStep, StepInput};
 use crate::{
-    agent::StepRunner,
     engine::{
         phase_two::finish::{BranchKey, Ended, PhaseTwoError, UndoPolicy},
         tables::fence::{Fences, Status},
         transaction::watch::Watch,
     },
     limits,
-    modes::action::{HasFences, catch_panic, run_handler},
+    modes::{
+        action::{HasFences, catch_panic, run_handler},
+        served::StepRunner,
+    },
 };
 
 type FencesOf<S> = <<S as SagaStep>::Transaction as HasFences>::Fences;

@@ -24,9 +24,8 @@ pub use self::{
 };
 pub use crate::modes::tcc::HandlerError;
 use crate::{
-    agent::{Pools, StepRunner},
     error::Error,
-    modes::action::HasFences,
+    modes::{action::HasFences, pools::Pools, served::StepRunner},
 };
 
 /// Used only by the code that `#[saga_step]` generates.

@@ -5,9 +5,9 @@ use std::time::Duration;
 use sqlx::{AssertSqlSafe, PgPool};
 
 use crate::{
+    engine::schema::Captured,
     error::{Error, sql_state},
     postgres::{codes, settings::literal},
-    schema::Captured,
 };
 
 pub(in crate::postgres) const SQL: &str = concat!(

@@ -6,12 +6,12 @@ use std::collections::HashSet;
 use sqlx::{AssertSqlSafe, PgPool, Row as _, postgres::PgRow};
 
 use crate::{
+    engine::schema::{CaptureStatus, KeptKey},
     error::Error,
     postgres::{
         capture::{Setup, install::WRAPPERS},
         pooler::BEGIN_AND_DEALLOCATE,
     },
-    schema::{CaptureStatus, KeptKey},
 };
 
 /// Finds the foreign keys between a kept (never undone) table and a table that is undone. Must

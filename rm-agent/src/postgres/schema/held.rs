@@ -6,9 +6,9 @@ mod code;
 use sqlx::{FromRow as _, PgPool, postgres::PgRow};
 
 use crate::{
+    engine::schema::{Finding, HeldProxy, Severity},
     error::Error,
     limits::PHASE_TWO_CONNECTIONS,
-    schema::{Finding, HeldProxy, Severity},
 };
 
 /// Returns `max_prepared_transactions`, and how many connections this role may open to this

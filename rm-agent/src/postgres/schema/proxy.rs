@@ -14,6 +14,7 @@ use crate::{
     context::Kind,
     engine::{
         planning::{samples::refusal, trigger_events},
+        schema::{KeptKey, ProxySupport, Refusal, TableSupport},
         transaction::{cascade::is_cascaded, modes::Modes},
         xa::Ending,
     },
@@ -25,7 +26,6 @@ use crate::{
         plan::lacks_capture,
         proxied::{Mode, Proxied},
     },
-    schema::{KeptKey, ProxySupport, Refusal, TableSupport},
 };
 
 /// The tables that the capture covers, whether or not it is installed.

@@ -3,7 +3,7 @@
 use accede_connect::other_roles;
 use sqlx::{AssertSqlSafe, PgPool, Row as _, postgres::PgRow};
 
-use crate::{engine::tables::own_tables::all_names, schema::OtherRole};
+use crate::engine::{schema::OtherRole, tables::own_tables::all_names};
 
 pub(super) async fn others(pool: &PgPool) -> sqlx::Result<Vec<OtherRole>> {
     let query = other_roles::query(&all_names());

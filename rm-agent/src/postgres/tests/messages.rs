@@ -5,7 +5,7 @@ use futures_util::FutureExt as _;
 use super::{Fixture, unprivileged};
 use crate::{
     engine::tables::messages::outbox::Outbox as _,
-    modes::message::{Message, Publish as _},
+    message::{Message, Publish as _},
 };
 
 const TABLE: &str = "CREATE TABLE t (id int PRIMARY KEY)";

@@ -19,7 +19,7 @@ use crate::{
         },
         tests::{Fixture, own, registrar::Event, xid},
     },
-    modes::message::{Message, Publish as _},
+    message::{Message, Publish as _},
 };
 
 const SOON: Duration = Duration::from_secs(60);

@@ -6,7 +6,7 @@ use sqlx::{AssertSqlSafe, Execute, Executor, Postgres};
 use super::{Fixture, inside, xid};
 use crate::{
     Error, global_lock,
-    modes::message::{Message, Publish as _},
+    message::{Message, Publish as _},
 };
 
 const STOCK: &str = "

@@ -69,7 +69,7 @@ impl Local {
 
     async fn message(&mut self, pool: &AtPool, key: BranchKey, end: End) -> Result<String, String> {
         let known = pool.xa_known();
-        let text = |error: crate::Error| error.to_string();
+        let text = |error: crate::error::Error| error.to_string();
         let fence = known.fence(pool).await.map_err(text)?;
         let prefix = known.prefix(pool).await.map_err(text)?;
         let (left, last) = match end {

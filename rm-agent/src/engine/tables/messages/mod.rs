@@ -6,9 +6,10 @@ pub(crate) mod lease;
 #[cfg(feature = "schema")]
 pub(crate) mod operator;
 pub(crate) mod outbox;
+pub(crate) mod outgoing;
 pub(crate) mod parked;
 pub(crate) mod position;
-mod publish;
+pub(crate) mod publish;
 pub(crate) mod refusal;
 mod row;
 pub(crate) mod unsettled;

@@ -16,9 +16,15 @@ use super::{
     select, text, text_literal,
 };
 use crate::{
-    engine::{phase_two::finish::PhaseTwoError, pool::AtPool},
+    engine::{
+        phase_two::finish::PhaseTwoError,
+        pool::AtPool,
+        tables::messages::{
+            outgoing::{Message, MessageId},
+            publish::Publish as _,
+        },
+    },
     error::{Error, failed_while},
-    modes::message::{Message, MessageId, Publish as _},
 };
 
 /// An operator's repair action for a message.

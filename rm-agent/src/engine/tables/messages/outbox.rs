@@ -13,10 +13,9 @@ use crate::{
     engine::{
         phase_two::finish::{BranchKey, PRE_COMMITTED, UNDOABLE},
         pool::AtPool,
-        tables::own_tables::OwnTables,
+        tables::{messages::outgoing::Message, own_tables::OwnTables},
     },
     error::Error,
-    modes::message::Message,
 };
 
 /// What the relay does with a message in the outbox.

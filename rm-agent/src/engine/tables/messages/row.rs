@@ -11,7 +11,6 @@ use crate::{
     clock,
     engine::tables::own_tables::OwnTables,
     limits::{MAX_MESSAGE_BYTES, MAX_MESSAGE_HEADER_BYTES, MAX_MESSAGE_KEY_BYTES, MAX_TOPIC_BYTES},
-    modes::message,
 };
 
 /// How many [`columns`] there are.
@@ -71,14 +70,16 @@ fn check(message: &OutgoingMessage, body_bytes: u64, age_ms: i64) -> Result<(), 
         ..
     } = message;
     let body_bytes = usize::try_from(body_bytes).unwrap_or(usize::MAX);
-    message::check(topic, key.as_deref(), headers, body_bytes).map_err(|error| match error {
-        // Omit the error's advice, which is meant for a publisher whose transaction has not
-        // committed yet.
-        crate::Error::TooLarge { what, limit } => {
-            format!("{what} exceeds the limit of {limit} bytes")
-        }
-        other => other.to_string(),
-    })?;
+    super::outgoing::check(topic, key.as_deref(), headers, body_bytes).map_err(
+        |error| match error {
+            // Omit the error's advice, which is meant for a publisher whose transaction has not
+            // committed yet.
+            crate::error::Error::TooLarge { what, limit } => {
+                format!("{what} exceeds the limit of {limit} bytes")
+            }
+            other => other.to_string(),
+        },
+    )?;
     let why = if message.message_id.is_empty() {
         "its message_id is not a UUID"
     } else if age_ms < 0 {

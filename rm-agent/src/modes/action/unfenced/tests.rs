@@ -8,9 +8,11 @@ use tokio::sync::Notify;
 use super::*;
 use crate::{
     RefusalCode,
-    agent::Finish,
     engine::tests::registrar::{Event, ScriptedResponse, TestRegistrar},
-    modes::tcc::{HandlerError, Tcc, TccAction},
+    modes::{
+        served::Finish,
+        tcc::{HandlerError, Tcc, TccAction},
+    },
 };
 
 #[derive(Debug, Serialize, Deserialize)]

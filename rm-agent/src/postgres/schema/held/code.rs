@@ -7,7 +7,7 @@ use sqlx::PgPool;
 use super::rows;
 use crate::{
     at::postgres::{calls::Functions, effects::Body},
-    schema::{Finding, HeldProxy, Severity},
+    engine::schema::{Finding, HeldProxy, Severity},
 };
 
 /// Lists the functions in SQL and PL/pgSQL with their schema, name and body, and whether each is

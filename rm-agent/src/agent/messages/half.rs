@@ -10,13 +10,16 @@ use accede_proto::{
 use futures_util::future::BoxFuture;
 use prost::Message as _;
 
-use super::{HandlerError, Message, MessageId, received, unreadable};
 use crate::{
-    agent::{Coordinator, Receive},
+    agent::Coordinator,
     clock,
     engine::phase_two::finish::PhaseTwoError,
     error::Error,
-    modes::action::catch_panic,
+    modes::{action::catch_panic, served::Receive},
+};
+use crate::{
+    engine::tables::messages::outgoing::{Message, MessageId},
+    modes::message::{HandlerError, received, unreadable},
 };
 
 /// A message that the coordinator has stored but does not deliver yet; see

@@ -5,16 +5,18 @@ use sqlx::{MySql, Sqlite};
 
 use crate::{
     agent::adopt::{unattached, unattached_postgres},
-    any::AtPool,
-    engine::tables::{
-        messages::{
-            inbox::InboxTables,
-            operator::{Repair, list, repair_messages},
+    engine::{
+        AtPool,
+        schema::{Kind, kind},
+        tables::{
+            messages::{
+                inbox::InboxTables,
+                operator::{Repair, list, repair_messages},
+            },
+            own_tables::answered,
         },
-        own_tables::answered,
     },
     error::Error,
-    schema::{Kind, kind},
 };
 
 /// Lists the messages in the database at this URL: first the unsent ones, then the parked ones. A
