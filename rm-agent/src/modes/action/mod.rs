@@ -5,8 +5,10 @@
 //! ordered, and that a late step has no effect.
 
 mod arguments;
+pub(crate) mod callable;
 mod error;
 mod fenced;
+pub(crate) mod of_service;
 mod unfenced;
 
 use std::{

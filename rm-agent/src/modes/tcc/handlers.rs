@@ -2,16 +2,18 @@
 
 use std::{fmt, sync::Arc};
 
-use futures_util::future::BoxFuture;
 use serde::{Serialize, de::DeserializeOwned};
 
-use super::{HandlerError, Tcc, TccAction, TccTransaction};
-use crate::error::Error;
+use super::{HandlerError, Tcc, TccTransaction};
+use crate::{
+    error::Error,
+    modes::action::{
+        Bound,
+        of_service::{Handler, OfService},
+    },
+};
 
-/// One handler of a service `S`, in a transaction `T`, with arguments `A`.
-pub type Handler<S, T, A, O, E> = for<'h> fn(&'h S, &'h mut T, A) -> BoxFuture<'h, Result<O, E>>;
-
-/// The handlers of an action; see [`TccAction`] for what each must do.
+/// The handlers of an action; see [`TccAction`](super::TccAction) for what each must do.
 pub struct TccHandlers<S, T, A, E, O = ()> {
     /// The action's name.
     pub resource: &'static str,
@@ -31,41 +33,6 @@ impl<S, T, A, E, O> fmt::Debug for TccHandlers<S, T, A, E, O> {
     }
 }
 
-struct OfService<S, T, A, E, O> {
-    service: Arc<S>,
-    handlers: TccHandlers<S, T, A, E, O>,
-}
-
-impl<S, T, A, E, O> TccAction for OfService<S, T, A, E, O>
-where
-    S: Send + Sync + 'static,
-    T: TccTransaction,
-    A: Serialize + DeserializeOwned + Send + Sync + 'static,
-    E: From<Error> + Send + 'static,
-    O: Send + 'static,
-{
-    type Transaction = T;
-    type Arguments = A;
-    type Output = O;
-    type Error = E;
-
-    fn resource(&self) -> &str {
-        self.handlers.resource
-    }
-
-    async fn try_it(&self, tx: &mut T, arguments: A) -> Result<O, E> {
-        (self.handlers.try_it)(&self.service, tx, arguments).await
-    }
-
-    async fn confirm(&self, tx: &mut T, arguments: A) -> Result<(), HandlerError> {
-        (self.handlers.confirm)(&self.service, tx, arguments).await
-    }
-
-    async fn cancel(&self, tx: &mut T, arguments: A) -> Result<(), HandlerError> {
-        (self.handlers.cancel)(&self.service, tx, arguments).await
-    }
-}
-
 impl<A, E, O> Tcc<A, E, O>
 where
     A: Serialize + DeserializeOwned + Send + Sync + 'static,
@@ -73,12 +40,25 @@ where
     O: Send + 'static,
 {
     /// Creates an action from a service's functions. `#[tcc]` generates a call to this.
+    #[expect(
+        clippy::needless_pass_by_value,
+        reason = "the caller builds it in place"
+    )]
     pub fn of_service<S, T>(service: &Arc<S>, handlers: TccHandlers<S, T, A, E, O>) -> Self
     where
         S: Send + Sync + 'static,
         T: TccTransaction,
     {
-        let service = Arc::clone(service);
-        Self::new(OfService { service, handlers })
+        let action = OfService::<_, _, _, _, _, false> {
+            service: Arc::clone(service),
+            resource: handlers.resource,
+            begin: handlers.try_it,
+            pre_commit: None,
+            commit: handlers.confirm,
+            undo: handlers.cancel,
+        };
+        Self {
+            inner: Bound::new(action),
+        }
     }
 }

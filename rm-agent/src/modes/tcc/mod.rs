@@ -12,11 +12,12 @@ use accede_link::context::TransactionContext;
 use accede_proto::{Xid, v1::Mode};
 use serde::{Serialize, de::DeserializeOwned};
 
-pub use self::handlers::{Handler, TccHandlers};
+pub use self::handlers::TccHandlers;
+pub use crate::modes::action::of_service::Handler;
 pub use crate::modes::action::{HandlerError, TccTransaction, Unfenced};
 use crate::{
     error::Error,
-    modes::action::{Action, Bound, Callable, Unbound, current, no_upgrade},
+    modes::action::{Action, Bound, Callable, Unbound, callable::callable, current, no_upgrade},
 };
 
 /// Used only by the code that `#[tcc]` generates.
@@ -149,28 +150,12 @@ impl<A: TccAction> Action for OfTcc<A> {
     }
 }
 
-/// A callable TCC action. Pass it to the agent's builder and keep it: calls work once the agent has
-/// started. Clones share the same action.
-///
-/// Create it with the function that `#[tcc]` generates, or with [`Tcc::new`].
-pub struct Tcc<A, E, O = ()> {
-    inner: Arc<dyn Callable<A, E, O>>,
-}
-
-impl<A, E, O> Clone for Tcc<A, E, O> {
-    fn clone(&self) -> Self {
-        Self {
-            inner: Arc::clone(&self.inner),
-        }
-    }
-}
-
-impl<A, E, O> fmt::Debug for Tcc<A, E, O> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Tcc")
-            .field("resource", &self.inner.resource())
-            .finish_non_exhaustive()
-    }
+callable! {
+    /// A callable TCC action. Pass it to the agent's builder and keep it: calls work once the agent has
+    /// started. Clones share the same action.
+    ///
+    /// Create it with the function that `#[tcc]` generates, or with [`Tcc::new`].
+    Tcc
 }
 
 impl<A: 'static, E: From<Error> + 'static, O: 'static> Tcc<A, E, O> {
@@ -179,37 +164,5 @@ impl<A: 'static, E: From<Error> + 'static, O: 'static> Tcc<A, E, O> {
         Self {
             inner: Bound::new(OfTcc(action)),
         }
-    }
-
-    /// Runs the try as a branch of the current task's global transaction. The action is confirmed
-    /// or canceled when that transaction is decided.
-    ///
-    /// # Errors
-    /// The handler's own error, or one of this crate's converted to it: [`Error::NoTransaction`]
-    /// outside a transaction, [`Error::Refused`] if the coordinator refuses, or [`Error::TooLarge`]
-    /// for oversized arguments. After an error nothing has taken effect, except after
-    /// [`Error::CommitUnknown`], which rolls back the global transaction.
-    pub async fn call(&self, arguments: A) -> Result<O, E> {
-        let context = current(self.inner.resource())?;
-        self.inner.call(context, arguments).await
-    }
-
-    /// Like [`call`](Self::call), but in the transaction `xid` instead of the current task's.
-    ///
-    /// # Errors
-    /// The same as [`call`](Self::call).
-    pub async fn call_in(&self, xid: Xid, arguments: A) -> Result<O, E> {
-        let context = TransactionContext::new(xid);
-        self.inner.call(context, arguments).await
-    }
-
-    /// The action's name.
-    #[must_use]
-    pub fn resource(&self) -> &str {
-        self.inner.resource()
-    }
-
-    pub(crate) fn unbound(&self) -> Arc<dyn Unbound> {
-        Arc::clone(&self.inner).unbound()
     }
 }

@@ -4,10 +4,16 @@ use std::{fmt, sync::Arc};
 
 use serde::{Serialize, de::DeserializeOwned};
 
-use super::{HandlerError, KeepsPromises, Participant, ThreePhase};
-use crate::{error::Error, modes::tcc::Handler};
+use super::{HandlerError, KeepsPromises, Participant};
+use crate::{
+    error::Error,
+    modes::action::{
+        Bound,
+        of_service::{Handler, OfService},
+    },
+};
 
-/// The handlers of a participant; see [`ThreePhase`] for what each must do.
+/// The handlers of a participant; see [`ThreePhase`](super::ThreePhase) for what each must do.
 pub struct ThreePhaseHandlers<S, T, A, E, O = ()> {
     /// The action's name.
     pub resource: &'static str,
@@ -29,48 +35,6 @@ impl<S, T, A, E, O> fmt::Debug for ThreePhaseHandlers<S, T, A, E, O> {
     }
 }
 
-struct OfService<S, T, A, E, O> {
-    service: Arc<S>,
-    handlers: ThreePhaseHandlers<S, T, A, E, O>,
-}
-
-impl<S, T, A, E, O> ThreePhase for OfService<S, T, A, E, O>
-where
-    S: Send + Sync + 'static,
-    T: KeepsPromises,
-    A: Serialize + DeserializeOwned + Send + Sync + 'static,
-    E: From<Error> + Send + 'static,
-    O: Send + 'static,
-{
-    type Transaction = T;
-    type Arguments = A;
-    type Output = O;
-    type Error = E;
-
-    fn resource(&self) -> &str {
-        self.handlers.resource
-    }
-
-    async fn can_commit(&self, tx: &mut T, arguments: A) -> Result<O, E> {
-        (self.handlers.can_commit)(&self.service, tx, arguments).await
-    }
-
-    async fn pre_commit(&self, tx: &mut T, arguments: A) -> Result<(), HandlerError> {
-        match self.handlers.pre_commit {
-            Some(pre_commit) => pre_commit(&self.service, tx, arguments).await,
-            None => Ok(()),
-        }
-    }
-
-    async fn do_commit(&self, tx: &mut T, arguments: A) -> Result<(), HandlerError> {
-        (self.handlers.do_commit)(&self.service, tx, arguments).await
-    }
-
-    async fn abort(&self, tx: &mut T, arguments: A) -> Result<(), HandlerError> {
-        (self.handlers.abort)(&self.service, tx, arguments).await
-    }
-}
-
 impl<A, E, O> Participant<A, E, O>
 where
     A: Serialize + DeserializeOwned + Send + Sync + 'static,
@@ -78,12 +42,25 @@ where
     O: Send + 'static,
 {
     /// Creates a participant from a service's functions. `#[three_phase]` generates a call to this.
+    #[expect(
+        clippy::needless_pass_by_value,
+        reason = "the caller builds it in place"
+    )]
     pub fn of_service<S, T>(service: &Arc<S>, handlers: ThreePhaseHandlers<S, T, A, E, O>) -> Self
     where
         S: Send + Sync + 'static,
         T: KeepsPromises,
     {
-        let service = Arc::clone(service);
-        Self::new(OfService { service, handlers })
+        let action = OfService::<_, _, _, _, _, true> {
+            service: Arc::clone(service),
+            resource: handlers.resource,
+            begin: handlers.can_commit,
+            pre_commit: handlers.pre_commit,
+            commit: handlers.do_commit,
+            undo: handlers.abort,
+        };
+        Self {
+            inner: Bound::new(action),
+        }
     }
 }

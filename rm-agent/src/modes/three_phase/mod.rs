@@ -17,7 +17,7 @@ pub use self::handlers::ThreePhaseHandlers;
 pub use crate::modes::action::{HandlerError, KeepsPromises};
 use crate::{
     error::Error,
-    modes::action::{Action, Bound, Callable, Unbound, current, no_upgrade},
+    modes::action::{Action, Bound, Callable, Unbound, callable::callable, current, no_upgrade},
 };
 
 /// The handlers of a 3PC participant.
@@ -147,28 +147,12 @@ impl<P: ThreePhase> Action for OfThreePhase<P> {
     }
 }
 
-/// A callable 3PC participant. Pass it to the agent's builder and keep it: calls work once the
-/// agent has started. Clones share the same participant.
-///
-/// Create it with the function that `#[three_phase]` generates, or with [`Participant::new`].
-pub struct Participant<A, E, O = ()> {
-    inner: Arc<dyn Callable<A, E, O>>,
-}
-
-impl<A, E, O> Clone for Participant<A, E, O> {
-    fn clone(&self) -> Self {
-        Self {
-            inner: Arc::clone(&self.inner),
-        }
-    }
-}
-
-impl<A, E, O> fmt::Debug for Participant<A, E, O> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Participant")
-            .field("resource", &self.inner.resource())
-            .finish_non_exhaustive()
-    }
+callable! {
+    /// A callable 3PC participant. Pass it to the agent's builder and keep it: calls work once the
+    /// agent has started. Clones share the same participant.
+    ///
+    /// Create it with the function that `#[three_phase]` generates, or with [`Participant::new`].
+    Participant
 }
 
 impl<A: 'static, E: From<Error> + 'static, O: 'static> Participant<A, E, O> {
@@ -177,37 +161,5 @@ impl<A: 'static, E: From<Error> + 'static, O: 'static> Participant<A, E, O> {
         Self {
             inner: Bound::new(OfThreePhase(participant)),
         }
-    }
-
-    /// Asks the participant whether it can commit, as a branch of the current task's global
-    /// transaction. It commits or aborts when that transaction is decided.
-    ///
-    /// # Errors
-    /// The handler's own error, which is a no vote, or one of this crate's converted to it:
-    /// [`Error::NoTransaction`] outside a transaction, [`Error::Refused`] if the coordinator
-    /// refuses, or [`Error::TooLarge`] for oversized arguments. After an error nothing has taken
-    /// effect, except after [`Error::CommitUnknown`], which rolls back the global transaction.
-    pub async fn call(&self, arguments: A) -> Result<O, E> {
-        let context = current(self.inner.resource())?;
-        self.inner.call(context, arguments).await
-    }
-
-    /// Like [`call`](Self::call), but in the transaction `xid` instead of the current task's.
-    ///
-    /// # Errors
-    /// The same as [`call`](Self::call).
-    pub async fn call_in(&self, xid: Xid, arguments: A) -> Result<O, E> {
-        let context = TransactionContext::new(xid);
-        self.inner.call(context, arguments).await
-    }
-
-    /// The action's name.
-    #[must_use]
-    pub fn resource(&self) -> &str {
-        self.inner.resource()
-    }
-
-    pub(crate) fn unbound(&self) -> Arc<dyn Unbound> {
-        Arc::clone(&self.inner).unbound()
     }
 }
