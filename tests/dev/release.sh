@@ -32,8 +32,8 @@ build_old_daemon() {
 # into a store.
 upgrade_from() {
     local tests=(node_is_upgraded released_node_moves)
-    # The first two releases had no clusters.
-    if [[ " ${releases[*]:2} " = *" $1 "* ]]; then tests+=(released_cluster); fi
+    # Only the last release can run beside today's members.
+    if [ "$1" = "$last_release" ]; then tests+=(released_cluster); fi
     build_old_daemon "$1"
     run_suite tests/system:cluster "${tests[@]}" --include-ignored
 }

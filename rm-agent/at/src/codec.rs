@@ -28,7 +28,7 @@
 //! ```
 //!
 //! Version 4 is the byte 4, followed by a record of version 1 or 3. It must be undone with triggers
-//! disabled. Older agents cannot do that, and refuse it because of its version.
+//! disabled.
 //!
 //! In any version, a PostgreSQL table may be followed by its definition, as `codec/definition.rs`
 //! describes.

@@ -1,4 +1,4 @@
-//! Stores a table's [`Definition`] in a form that older agents ignore.
+//! Stores a table's [`Definition`] in the form of a table without rows.
 //!
 //! The definition follows its table as a second table with the same name and no rows, so older
 //! agents have nothing to undo for it. Its only column is the first key column, whose `AS_TEXT`
