@@ -16,7 +16,7 @@ use crate::{
     failure::Failure,
     file::{self, Readers, cannot},
     output::Output,
-    text, view,
+    text,
 };
 
 const AUTHORITY: &str = "ca";
@@ -110,7 +110,7 @@ fn save(folder: &Path, name: &str, certificate: &str, key: &KeyPair) -> Result<(
 }
 
 pub(crate) fn create_token(given: &NewToken, output: Output) -> Result<(), Failure> {
-    let token = format!("accede_{}", view::hex(&rand::random::<[u8; 32]>()));
+    let token = format!("accede_{}", hex::encode(rand::random::<[u8; 32]>()));
     let wrong = |why| Failure::usage(format!("cannot build a line for the clients file: {why}"));
     let line = line_with_token(&given.name, &given.roles, &token).map_err(wrong)?;
     if given.to.exists() {

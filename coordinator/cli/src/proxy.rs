@@ -40,7 +40,7 @@ pub(crate) async fn run(
             let agent = agent.mariadb_pool(name, mysql_pool(given)).start().await?;
             return Proxy::start_mysql(&config(given), mysql, agent, name).await;
         }
-        let agent = agent.pool(name, pool(given)).start().await?;
+        let agent = agent.postgres_pool(name, pool(given)).start().await?;
         match &held {
             Some(held) => Proxy::start_held(&config(given), held, agent, name).await,
             None => Proxy::start(&config(given), agent, name).await,

@@ -90,7 +90,7 @@ fn with_database(
         // Always assume a pooler: the outbox statements cost the same either way, so the relay
         // works behind one without a flag.
         Some("postgres" | "postgresql") => {
-            Ok(agent.pool(name, postgres_pool(&given.agent, url).behind_pooler()))
+            Ok(agent.postgres_pool(name, postgres_pool(&given.agent, url).behind_pooler()))
         }
         _ if given.agent.behind_pooler || given.agent.undo_url.is_some() => Err(Failure::usage(
             "--behind-pooler and --undo-url are only for PostgreSQL; omit them",

@@ -64,7 +64,7 @@ async fn forget(args: Forget, mut client: Coordinator, output: Output) -> Result
     let forgotten = Forgotten {
         name: args.name,
         kind: view::kind_word(&id),
-        database_id: view::hex(&id),
+        database_id: hex::encode(&id),
     };
     let stood_for = match forgotten.kind {
         "database" => format!("database {}", forgotten.database_id),

@@ -73,7 +73,7 @@ impl Server for Postgres {
     }
 
     fn pool(agent: &RmAgent, resource: &str) -> AtPool {
-        agent.pool(resource).expect("known")
+        agent.postgres_pool(resource).expect("known")
     }
 
     async fn take_one(pool: AtPool, number: u64) -> Result<(), sqlx::Error> {

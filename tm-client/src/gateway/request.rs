@@ -90,7 +90,7 @@ impl Open {
             // If the rollback request fails, the transaction rolls back at its timeout.
             let _ = self
                 .transaction
-                .roll_back(format!("the response was not a success: {answer}"))
+                .rollback(format!("the response was not a success: {answer}"))
                 .await;
             if verdict == Verdict::Unclear {
                 return Err(Refusal::AnswerUnclear);

@@ -1,5 +1,4 @@
-//! Checks that an application's `Cargo.toml` written for an earlier Accede release still resolves.
-//! Also builds the agent with the oldest supported sqlx.
+//! Checks that a program on the crates underneath `accede` works with the oldest supported sqlx.
 
 use std::{
     fs,
@@ -58,7 +57,7 @@ sqlx = "=0.9.0""#
         app.join("Cargo.lock"),
     )?;
     fs::write(app.join("src/main.rs"), MAIN)?;
-    let savings = include_str!("../system/released/savings.rs");
+    let savings = include_str!("oldest_sqlx/savings.rs");
     fs::write(app.join("src/savings.rs"), savings)?;
     Ok(app)
 }
