@@ -170,8 +170,18 @@ def test_a_management_command(write):
         def handle(self, **options):
             write.around_a_transaction()
 
-    call_command(Command())
+    Command().run_from_argv(["manage.py", "command", "--skip-checks"])
     assert write.kept == {"after"}
+
+
+def test_a_management_command_that_has_lost_its_xid(write):
+    class Command(BaseCommand):
+        def handle(self, **options):
+            write("lost")
+
+    with rolled_back(), ThreadPoolExecutor(1) as thread:
+        thread.submit(call_command, Command()).result()
+    assert (write.tried, write.kept) == ({"lost"}, set())
 
 
 @pytest.mark.parametrize("is_async", [False, True])

@@ -12,6 +12,7 @@ use accede_proxy_wire::{
     },
 };
 use accede_rm_agent::proxied::{Body, Mode, Token, Tokens, is_irreversible};
+use accede_writes::sql_comments::without_leading_comments;
 use bytes::Bytes;
 
 use crate::postgres::{
@@ -69,6 +70,16 @@ pub(crate) fn split_script(sql: &Bytes) -> Vec<Bytes> {
     let parts = statements.chunk_by(|one, next| !stands_alone(one) && !stands_alone(next));
     let text = |part: &[Part]| sql.slice(part[0].span.start..part[part.len() - 1].span.end);
     parts.map(text).collect()
+}
+
+/// Whether a text begins by dropping a part of the capture, in the words of `pg_dump --clean`.
+pub(crate) fn drops_capture(sql: &[u8]) -> bool {
+    let dropped = without_leading_comments(sql).strip_prefix(b"DROP ");
+    let words = dropped.unwrap_or_default().split(u8::is_ascii_whitespace);
+    // The name follows the kind of object, and perhaps IF EXISTS.
+    words
+        .take(4)
+        .any(|word| word.starts_with(b"accede_capture."))
 }
 
 fn read(sql: &[u8], mode: Mode) -> (Statement, bool) {

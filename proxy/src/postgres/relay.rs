@@ -4,13 +4,16 @@
 mod pipes;
 mod skip_locked;
 
-use std::sync::Arc;
+use std::sync::{
+    Arc,
+    atomic::{AtomicBool, Ordering},
+};
 
 use accede_proto::{Xid, retryable};
 use accede_proxy_wire::{
     Branch, Client, Doubt, ErrorResponse, Event, Request, Rows, Rules, Scope, Search, Session,
     Start, Statement,
-    postgres::{codes, guard},
+    postgres::{codes, guard, startup},
 };
 use accede_rm_agent::{
     Error,
@@ -38,6 +41,11 @@ struct Sql<'a> {
     is_own_database: bool,
     /// The proxy or the connection's own options refuse unmarked writes.
     refuses_unmarked: bool,
+    /// The connection's options make it `local`, as for a tool.
+    is_tool: bool,
+    /// That tool has begun to drop the capture, as `pg_restore --clean` does. Its later statements
+    /// could not call the capture's functions, and have no undecided rows to spare.
+    has_dropped_capture: AtomicBool,
     writer: Writer,
     tracker: Arc<Tracker>,
 }
@@ -56,6 +64,11 @@ impl Rules for Sql<'_> {
         let (statement, evades_required) = self.shared.classifier.read(sql);
         if let (Statement::Neutral, Ok(sql)) = (&statement, str::from_utf8(sql)) {
             self.tracker.note_setting(sql);
+        }
+        if self.is_tool && classify::drops_capture(sql) {
+            self.has_dropped_capture.store(true, Ordering::Relaxed);
+        } else if matches!(statement, Statement::SetXid(Some(_))) {
+            self.has_dropped_capture.store(false, Ordering::Relaxed);
         }
         match statement {
             Statement::SetXid(Some(_)) if !self.is_own_database => {
@@ -113,7 +126,9 @@ impl Rules for Sql<'_> {
     }
 
     fn is_captured(&self) -> bool {
-        self.is_own_database && self.shared.is_captured()
+        self.is_own_database
+            && self.shared.is_captured()
+            && !self.has_dropped_capture.load(Ordering::Relaxed)
     }
 
     fn note_unmarked_write(&self) {
@@ -208,8 +223,9 @@ impl<'a> Relay<'a> {
             tracker: Arc::clone(&tracker),
             shared,
             is_own_database: database == shared.upstream.database().as_bytes(),
-            refuses_unmarked: shared.requires_transaction
-                || accede_proxy_wire::postgres::startup::requires_xid(startup),
+            refuses_unmarked: shared.requires_transaction || startup::requires_xid(startup),
+            is_tool: startup::is_local(startup),
+            has_dropped_capture: AtomicBool::new(false),
             writer: Writer::of_startup(startup, shared.requires_transaction),
         };
         Self {
@@ -414,11 +430,14 @@ impl<'a> Relay<'a> {
 
     /// Ends a transaction that lacks a required XID.
     async fn commit_unless_written(&mut self) -> Result<(), Error> {
-        // The capture has refused the writes that matter, and lets those to kept tables through.
-        let statements = [guard::REFUSE_WRITES, guard::REFUSE_DESTRUCTION, "COMMIT"];
-        let needed = &statements[usize::from(self.shared.is_captured())..];
-        let requests = needed.iter().map(|&sql| (sql.to_owned(), Vec::new()));
-        self.session.ask(&Vec::from_iter(requests));
+        let refuse_writes = if self.shared.is_captured() {
+            guard::REFUSE_UNCAPTURED_WRITES
+        } else {
+            guard::REFUSE_WRITES
+        };
+        let statements = [refuse_writes, guard::REFUSE_DESTRUCTION, "COMMIT"];
+        let requests = statements.map(|sql| (sql.to_owned(), Vec::new()));
+        self.session.ask(&requests);
         self.answer().await.map(drop).map_err(failed_commit)
     }
 

@@ -2,14 +2,32 @@
 
 use crate::{ErrorResponse, postgres::codes};
 
-/// Fails if the transaction has written to a table that other sessions can see.
-pub const REFUSE_WRITES: &str = "DO $$ DECLARE written name; BEGIN
+macro_rules! refuse_writes {
+    ($condition:literal) => {
+        concat!(
+            "DO $$ DECLARE written name; BEGIN
     IF pg_catalog.pg_current_xact_id_if_assigned() IS NOT NULL THEN
       SELECT c.relname INTO written FROM pg_catalog.pg_locks l JOIN pg_catalog.pg_class c ON c.oid = l.relation
       WHERE l.pid = pg_catalog.pg_backend_pid() AND l.mode = 'RowExclusiveLock'
-        AND c.relkind IN ('r', 'p', 'f') AND c.relpersistence <> 't' AND c.oid >= 16384;
+        AND c.relkind IN ('r', 'p', 'f') AND c.relpersistence <> 't' AND c.oid >= 16384",
+            $condition,
+            ";
       IF FOUND THEN RAISE syntax_error USING MESSAGE = 'accede proxy refused a write', TABLE = written; END IF;
-    END IF; END $$";
+    END IF; END $$"
+        )
+    };
+}
+
+/// Fails if the transaction has written to a table that other sessions can see.
+pub const REFUSE_WRITES: &str = refuse_writes!("");
+
+/// The same for a table that is newer than the capture, which decides about all the others.
+pub const REFUSE_UNCAPTURED_WRITES: &str = refuse_writes!(
+    " AND c.relname !~ '^(undo_log$|accede_)' AND c.relnamespace::regnamespace::text <> 'accede_capture'
+        AND NOT EXISTS (SELECT FROM pg_catalog.pg_trigger WHERE tgname IN ('accede_capture_insert', 'accede_capture_kept')
+                          AND tgrelid IN (c.oid, pg_catalog.pg_partition_root(c.oid)))
+        AND NOT EXISTS (SELECT FROM accede_capture.kept WHERE name::oid IN (c.oid, pg_catalog.pg_partition_root(c.oid)))"
+);
 
 /// Precedes a statement that may truncate or drop a permanent table, or drop one of its columns, even
 /// inside a function. A dropped table leaves no trace in the catalog, so this opens a cursor, whose

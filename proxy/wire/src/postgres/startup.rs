@@ -123,10 +123,16 @@ pub fn requires_xid(packet: &[u8]) -> bool {
     xids(packet).any(|value| value == b"required")
 }
 
+/// Whether the connection is in `local` whenever it has no XID.
+#[must_use]
+pub fn is_local(packet: &[u8]) -> bool {
+    xids(packet).any(|value| value == b"local")
+}
+
 /// Returns the packet of a [`Startup::Login`] as the server must get it, and the scope of a connection
 /// without an XID. The server would take `local` for an XID.
 pub(crate) fn for_server(login: &[u8]) -> (Cow<'_, [u8]>, Scope) {
-    if !xids(login).any(|value| value == b"local") {
+    if !is_local(login) {
         return (login.into(), Scope::Plain);
     }
     let mut body = Vec::new();

@@ -217,6 +217,24 @@ async fn unmarked_job_destroys_no_rows_in_any_mode() -> Result<()> {
 }
 
 #[tokio::test]
+async fn table_that_is_newer_than_the_capture_is_protected_too() -> Result<()> {
+    let f = Fixture::new().await?;
+    let proxy = f.proxy(&[]).await?;
+    let mut client = proxy.client().await?;
+    client.ok(&["CREATE TABLE new (id int)"]).await?;
+    let insert = "INSERT INTO new VALUES (1)";
+    assert!(client.ok(&[insert]).await.is_err());
+    assert!(
+        client.error.contains("\"new\" has no XID"),
+        "{}",
+        client.error
+    );
+    proxy.marked_client().await?.ok(&[insert]).await?;
+    assert_eq!(f.number("SELECT count(*) FROM new").await?, 1);
+    Ok(())
+}
+
+#[tokio::test]
 async fn pool_that_requires_an_xid_destroys_no_rows_during_the_adoption() -> Result<()> {
     let f = Fixture::new().await?;
     let before = f.rows().await?;

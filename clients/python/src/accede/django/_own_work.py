@@ -19,7 +19,8 @@ from .._transactions.blocks import as_job, job
 @functools.cache
 def mark_own_work() -> None:
     command: Any = BaseCommand
-    command.execute = as_job(command.execute)
+    # Not `execute`: a thread that has lost its XID may get there through `call_command`.
+    command.run_from_argv = as_job(command.run_from_argv)
     # These are not part of a request's work, so they are ordinary even if it has an XID.
     for signal in (signals.request_started, signals.request_finished):
         for name in ("send", "asend"):

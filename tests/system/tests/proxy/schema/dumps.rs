@@ -159,3 +159,26 @@ async fn schema_check_names_each_damaged_definition() -> Result<()> {
     }
     Ok(())
 }
+
+#[tokio::test]
+async fn marked_restore_through_the_proxy_replaces_the_capture_too() -> Result<()> {
+    let fixture = prepared().await?;
+    let file = fixture.home.path().join("dump");
+    let file = &*file.to_string_lossy();
+    output("pg_dump", &["-d", &fixture.url, "-Fc", "-f", file])?;
+    let (proxy, before) = (fixture.proxy(&[]).await?, fixture.count().await?);
+    let (login, _) = fixture.url.split_once('@').expect("a user");
+    let url = format!(
+        "{login}@127.0.0.1:{}/{}?options=-c%20accede.xid%3Dlocal",
+        proxy.port, proxy.database
+    );
+    for last in ["--exit-on-error", "--single-transaction"] {
+        run(&fixture, TAKE).await?;
+        output(
+            "pg_restore",
+            &["-d", &url, "--clean", "--if-exists", last, file],
+        )?;
+        ensure!(fixture.count().await? == before);
+    }
+    works(&fixture).await
+}
