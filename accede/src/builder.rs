@@ -151,9 +151,10 @@ impl<P> Builder<P> {
                 )
             });
         }
-        let agent = match has_agent {
-            true => Some(agent.start().await?),
-            false => None,
+        let agent = if has_agent {
+            Some(agent.start().await?)
+        } else {
+            None
         };
 
         let pool = (database.pool)(agent.as_ref(), &settings.resource)?;

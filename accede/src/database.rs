@@ -150,9 +150,10 @@ macro_rules! conversions {
             fn from((options, pool): ($options, PoolOptions<$driver>)) -> Self {
                 let mut database = Self::from(options.clone());
                 database.add = Some(Box::new(|agent, name, is_test| {
-                    let pool = match is_test {
-                        true => with_own_permits(pool, options.clone()),
-                        false => pool,
+                    let pool = if is_test {
+                        with_own_permits(pool, options.clone())
+                    } else {
+                        pool
                     };
                     let builder = $kind::AtPool::builder_with(options);
                     agent.$pool(name, builder.pool_options(pool))

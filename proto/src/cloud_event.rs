@@ -65,9 +65,10 @@ impl Binding {
             ),
         ];
         let attributes = attributes.into_iter().filter_map(|(name, value)| {
-            let value = match self.escapes {
-                true => utf8_percent_encode(value?, ESCAPED).to_string(),
-                false => value?.to_owned(),
+            let value = if self.escapes {
+                utf8_percent_encode(value?, ESCAPED).to_string()
+            } else {
+                value?.to_owned()
             };
             Some((format!("{}{name}", self.prefix), value))
         });
@@ -92,9 +93,10 @@ impl Binding {
             let (_, value) = headers
                 .iter()
                 .find(|(known, _)| known.eq_ignore_ascii_case(&name))?;
-            Some(match self.escapes {
-                true => percent_decode_str(value).decode_utf8_lossy().into_owned(),
-                false => value.clone(),
+            Some(if self.escapes {
+                percent_decode_str(value).decode_utf8_lossy().into_owned()
+            } else {
+                value.clone()
             })
         };
         let source = attribute("source").unwrap_or_default();

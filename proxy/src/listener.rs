@@ -34,9 +34,10 @@ impl Listener {
     async fn try_bind(address: &Address) -> io::Result<Self> {
         let (socket, address) = match address {
             Address::Tcp(address) => {
-                let socket = match address.is_ipv4() {
-                    true => TcpSocket::new_v4(),
-                    false => TcpSocket::new_v6(),
+                let socket = if address.is_ipv4() {
+                    TcpSocket::new_v4()
+                } else {
+                    TcpSocket::new_v6()
                 }?;
                 socket.set_reuseaddr(true)?;
                 socket.bind(*address)?;

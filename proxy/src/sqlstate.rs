@@ -56,9 +56,10 @@ pub(crate) fn server_lost() -> ErrorResponse {
 /// Converts a server error for the agent. A fatal error does not prove that a COMMIT failed, so it
 /// counts as a lost connection.
 pub(crate) fn from_server(error: ErrorResponse) -> sqlx::Error {
-    match error.is_fatal() {
-        true => sqlx::Error::Io(io::Error::other(error)),
-        false => sqlx::Error::Database(Box::new(Relayed(error))),
+    if error.is_fatal() {
+        sqlx::Error::Io(io::Error::other(error))
+    } else {
+        sqlx::Error::Database(Box::new(Relayed(error)))
     }
 }
 
@@ -96,9 +97,10 @@ pub(crate) fn after_results_sent(error: &ErrorResponse) -> ErrorResponse {
          rolls back; to retry such a statement, run it in a local transaction. The failure: {}",
         error.message().trim_start_matches("accede: ")
     );
-    match error.is_fatal() {
-        true => ErrorResponse::fatal(error.code(), &message),
-        false => ErrorResponse::new(codes::TRANSACTION_ROLLBACK, &message),
+    if error.is_fatal() {
+        ErrorResponse::fatal(error.code(), &message)
+    } else {
+        ErrorResponse::new(codes::TRANSACTION_ROLLBACK, &message)
     }
 }
 

@@ -185,9 +185,10 @@ mod tests {
         let counter = Arc::new(Counter::default());
         let own = Arc::clone(&counter);
         let add = move |count| {
-            std::future::ready(match own.is_down.load(Relaxed) {
-                true => Err("it is down"),
-                false => Ok(own.value.fetch_add(u64::from(count), Relaxed) + u64::from(count)),
+            std::future::ready(if own.is_down.load(Relaxed) {
+                Err("it is down")
+            } else {
+                Ok(own.value.fetch_add(u64::from(count), Relaxed) + u64::from(count))
             })
         };
         (counter, Sequence::new(add))

@@ -124,12 +124,13 @@ where
         let (inner, permission) = (Arc::clone(&self.inner), admitted.permission());
         Box::pin(async move {
             let may_run = OptionFuture::from(permission).await != Some(false);
-            let response = match may_run {
-                true => admitted
+            let response = if may_run {
+                admitted
                     .call(|| inner.call(request))
                     .await?
-                    .map_into_boxed_body(),
-                false => request.into_response(HttpResponse::Ok()),
+                    .map_into_boxed_body()
+            } else {
+                request.into_response(HttpResponse::Ok())
             };
             admitted.note_passed_on(&convert(response.headers(), &[CALL_HEADER, WRITTEN_HEADER]));
             let verdict = admitted.conclude(Ending::of_status(response.status().as_u16()));

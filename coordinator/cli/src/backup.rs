@@ -121,9 +121,10 @@ fn save(path: &Path, bytes: &[u8]) -> Result<(Value, String), Failure> {
 }
 
 fn report(path: &Path, value: &Value, text: &str, output: Output) -> Result<(), Failure> {
-    match stdio::is_stdout(path) {
-        true => output.write_to(&mut io::stderr(), value, text),
-        false => output.write(value, text),
+    if stdio::is_stdout(path) {
+        output.write_to(&mut io::stderr(), value, text)
+    } else {
+        output.write(value, text)
     }
 }
 

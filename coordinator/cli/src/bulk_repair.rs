@@ -64,9 +64,10 @@ pub(crate) async fn run(
             client.failure(status)
         )));
     }
-    let text = match selection.branches.is_empty() {
-        true => description,
-        false => format!("{done}. Run `accede tx list --status stuck` to see what remains."),
+    let text = if selection.branches.is_empty() {
+        description
+    } else {
+        format!("{done}. Run `accede tx list --status stuck` to see what remains.")
     };
     let branches = repaired.branches.iter();
     let branches = branches.map(|(xid, branch)| json!({"xid": view::xid(*xid), "branch": branch}));

@@ -106,9 +106,10 @@ pub(crate) async fn run(given: &Dev, output: Output) -> Result<(), Failure> {
                 servers: &servers,
             };
             banner.print(output)?;
-            match given.until_stdin_closes {
-                true => end_of_stdin().await,
-                false => pending().await,
+            if given.until_stdin_closes {
+                end_of_stdin().await
+            } else {
+                pending().await
             }
             Ok(())
         };
@@ -318,9 +319,10 @@ async fn end_of_stdin() {
 
 /// The address at which this machine reaches a listener. Browsers refuse to connect to 0.0.0.0.
 fn dialed(listen: SocketAddr) -> SocketAddr {
-    match listen.ip().is_unspecified() {
-        true => SocketAddr::from((Ipv4Addr::LOCALHOST, listen.port())),
-        false => listen,
+    if listen.ip().is_unspecified() {
+        SocketAddr::from((Ipv4Addr::LOCALHOST, listen.port()))
+    } else {
+        listen
     }
 }
 

@@ -50,12 +50,13 @@ pub(crate) async fn run(args: Run, target: &Target, output: Output) -> Result<()
     // Shutting down also leaves the lock's queue, and releases the lock if it is still held.
     client.shutdown().await;
     let token = ran?;
-    match output.json {
-        true => output.write(
+    if output.json {
+        output.write(
             &serde_json::json!({"name": args.name, "token": token, "exit_code": 0}),
             "",
-        ),
-        false => Ok(()),
+        )
+    } else {
+        Ok(())
     }
 }
 

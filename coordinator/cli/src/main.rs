@@ -121,9 +121,10 @@ fn run(cli: Cli, output: Output) -> Result<(), Failure> {
             Verb::CheckConfig(settings) => check_config::run(&settings, output),
             Verb::Status { safety } => {
                 let client = Coordinator::connect(&cli.coordinator).await?;
-                match safety {
-                    true => status::check_safety(client, output).await,
-                    false => status::run(client, output).await,
+                if safety {
+                    status::check_safety(client, output).await
+                } else {
+                    status::run(client, output).await
                 }
             }
             Verb::Probe(given) => probe::run(&given, output).await,

@@ -111,9 +111,10 @@ pub(crate) fn postgres_pool(given: &AgentOptions, url: &str) -> AtPoolBuilder {
     if let Some(url) = &given.undo_url {
         pool = pool.undo_url(url);
     }
-    match given.behind_pooler {
-        true => pool.behind_pooler(),
-        false => pool,
+    if given.behind_pooler {
+        pool.behind_pooler()
+    } else {
+        pool
     }
 }
 
@@ -129,9 +130,10 @@ pub(crate) fn agent_builder<'a>(
     coordinator: &str,
     output: Output,
 ) -> Result<(RmAgentBuilder, &'a str), Failure> {
-    let format = match output.json {
-        true => LogFormat::Json,
-        false => LogFormat::Text,
+    let format = if output.json {
+        LogFormat::Json
+    } else {
+        LogFormat::Text
     };
     log_to_stderr("info", format)?;
     let mut agent = RmAgent::builder(service)

@@ -36,9 +36,10 @@ impl std::str::FromStr for TransactionRef {
     type Err = accede_proto::ParseXidError;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        match text.starts_with("dtm:") {
-            true => Ok(Self::Gid(text.to_owned())),
-            false => text.parse().map(Self::Xid),
+        if text.starts_with("dtm:") {
+            Ok(Self::Gid(text.to_owned()))
+        } else {
+            text.parse().map(Self::Xid)
         }
     }
 }

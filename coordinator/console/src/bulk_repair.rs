@@ -181,11 +181,12 @@ async fn execute(visit: &Visit, viewer: &Viewer, body: &str) -> Answer<Page> {
 }
 
 fn is_confirmed(branches: &[(u64, u32)], confirmed: u64) -> Answer<()> {
-    match fingerprint(branches) == confirmed {
-        true => Ok(()),
-        false => Err(Status::failed_precondition(
+    if fingerprint(branches) == confirmed {
+        Ok(())
+    } else {
+        Err(Status::failed_precondition(
             "The stuck branches are no longer those that you confirmed. Go back and count them again.",
-        )),
+        ))
     }
 }
 

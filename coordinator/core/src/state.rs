@@ -228,9 +228,10 @@ impl State {
     /// Returns when the oldest ended transaction is due to be dropped from memory.
     pub(crate) fn next_forgotten(&self) -> Option<Timestamp> {
         let (ended_at, _) = self.ended.first_key()?;
-        Some(match self.too_many_ended() {
-            true => ended_at,
-            false => ended_at.plus(self.retention.ms),
+        Some(if self.too_many_ended() {
+            ended_at
+        } else {
+            ended_at.plus(self.retention.ms)
         })
     }
 

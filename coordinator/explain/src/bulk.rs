@@ -146,9 +146,10 @@ impl Selection {
     /// confirmation.
     pub fn describe(&self) -> Vec<String> {
         let verb = words::verb_word(self.verb);
-        let mut lines = vec![match self.branches.is_empty() {
-            true => "No stuck branch matches.".to_owned(),
-            false => format!("`{verb}` applies to {}:", counted(&self.branches)),
+        let mut lines = vec![if self.branches.is_empty() {
+            "No stuck branch matches.".to_owned()
+        } else {
+            format!("`{verb}` applies to {}:", counted(&self.branches))
         }];
         lines.extend(count_by_name(&self.by_resource, "on", "other resource"));
         lines.extend(self.effects.iter().cloned());

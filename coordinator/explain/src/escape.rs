@@ -39,9 +39,10 @@ fn replace(text: &str, is_escaped: fn(char) -> bool, escape: fn(char) -> String)
     }
     let mut shown = String::with_capacity(text.len());
     for character in text.chars() {
-        match is_escaped(character) {
-            true => shown.push_str(&escape(character)),
-            false => shown.push(character),
+        if is_escaped(character) {
+            shown.push_str(&escape(character))
+        } else {
+            shown.push(character)
         }
     }
     Cow::Owned(shown)

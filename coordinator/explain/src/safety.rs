@@ -94,8 +94,9 @@ pub fn refusals(group: &ProcessGroup) -> Option<String> {
 /// How a database replicates.
 #[must_use]
 pub fn replication(database: &DatabaseReplication) -> &'static str {
-    match database.synchronous {
-        true => "synchronous",
-        false => "none or asynchronous",
+    if database.synchronous {
+        "synchronous"
+    } else {
+        "none or asynchronous"
     }
 }

@@ -79,9 +79,10 @@ pub fn mode_word(mode: Mode) -> &'static str {
 
 /// Returns a branch's mode for people. The protocol calls a held branch XA.
 pub fn branch_mode(branch: &BranchDetail) -> &'static str {
-    match branch.held {
-        true => "held",
-        false => mode_word(branch.mode()),
+    if branch.held {
+        "held"
+    } else {
+        mode_word(branch.mode())
     }
 }
 

@@ -46,27 +46,25 @@ impl Session {
     }
 
     async fn run_schema(&mut self) -> Result<(), StoreError> {
-        let created = match self.is_postgres() {
-            true => {
-                self.refuse_second_log().await?;
-                let parts = [
-                    postgres::ONE_CREATOR,
-                    POSTGRES_SCHEMA,
-                    postgres::REVOKE_DEFAULTS,
-                ];
-                self.write(&parts.concat()).await
-            }
-            false => {
-                self.write(MYSQL_SCHEMA.trim_end().trim_end_matches(';'))
-                    .await
-            }
+        let created = if self.is_postgres() {
+            self.refuse_second_log().await?;
+            let parts = [
+                postgres::ONE_CREATOR,
+                POSTGRES_SCHEMA,
+                postgres::REVOKE_DEFAULTS,
+            ];
+            self.write(&parts.concat()).await
+        } else {
+            self.write(MYSQL_SCHEMA.trim_end().trim_end_matches(';'))
+                .await
         };
         match created {
             Err(failure) if matches!(failure.cause, Cause::NoRight | Cause::NoSchema) => {
                 let user = self.user().await?;
-                let (grant, file) = match self.is_postgres() {
-                    true => (format!("CREATE SCHEMA AUTHORIZATION {user}"), "postgres"),
-                    false => (format!("GRANT CREATE ON * TO {user}"), "mysql"),
+                let (grant, file) = if self.is_postgres() {
+                    (format!("CREATE SCHEMA AUTHORIZATION {user}"), "postgres")
+                } else {
+                    (format!("GRANT CREATE ON * TO {user}"), "mysql")
                 };
                 Err(StoreError::refusal(format!(
                     "cannot create the log's tables: {}; run `{grant}` in this database, or create \
@@ -167,9 +165,10 @@ impl Session {
         &mut self,
         Table { name, key, .. }: &Table,
     ) -> Result<(), StoreError> {
-        let query = match self.is_postgres() {
-            true => postgres::describe(name),
-            false => mysql::describe(name),
+        let query = if self.is_postgres() {
+            postgres::describe(name)
+        } else {
+            mysql::describe(name)
         };
         let (found_key, problem): (String, String) = match self.select(&query).await?.pop() {
             Some(table) => (table.get(0)?, table.get(1)?),
@@ -188,9 +187,10 @@ impl Session {
     }
 
     async fn user(&mut self) -> Result<String, StoreError> {
-        let query = match self.is_postgres() {
-            true => postgres::USER,
-            false => mysql::USER,
+        let query = if self.is_postgres() {
+            postgres::USER
+        } else {
+            mysql::USER
         };
         self.text(query).await
     }

@@ -40,9 +40,10 @@ impl From<sqlx::Error> for Failure {
             // That is how rustls reports a certificate that it rejects.
             sqlx::Error::Io(io) if io.kind() == ErrorKind::InvalidData => {
                 let is_certificate = io.to_string().contains("certificate");
-                let cause = match is_certificate {
-                    true => Cause::UrlOptions,
-                    false => Cause::Unreachable,
+                let cause = if is_certificate {
+                    Cause::UrlOptions
+                } else {
+                    Cause::Unreachable
                 };
                 (cause, accede_connect::explain(&error))
             }

@@ -141,13 +141,14 @@ impl Tables for Session {
         let (kind, chain) = (Kind::HEADER.0, Digest::default());
         let header = format!("-1, 0, {kind}, '{chain}', NULL, {header}");
         let first = format!("{}, {server}, {body}", values(first));
-        let message = match self.is_postgres() {
-            true => format!(
+        let message = if self.is_postgres() {
+            format!(
                 "{begin}WITH header AS ({INSERT_ROW} VALUES ({header}) \
-                   ON CONFLICT (idx) DO NOTHING RETURNING idx) \
-                 {INSERT_ROW} SELECT {first} FROM header WHERE idx = -1{durable}"
-            ),
-            false => format!("{INSERT_ROW} VALUES ({header}), ({first})"),
+               ON CONFLICT (idx) DO NOTHING RETURNING idx) \
+             {INSERT_ROW} SELECT {first} FROM header WHERE idx = -1{durable}"
+            )
+        } else {
+            format!("{INSERT_ROW} VALUES ({header}), ({first})")
         };
         self.insert(message).await.map(drop)
     }
@@ -184,18 +185,17 @@ impl Tables for Session {
         // 3. The trim commits, so the key is free.
         //
         // Both forms name the primary key, so they fail while a restored table lacks it.
-        let source = match self.is_postgres() {
+        let source = if self.is_postgres() {
             // Locking a row is a write, whose commit waits for the synchronous replica. NOT EXISTS
             // keeps each retry of a row that is already there from leaving a waiting session.
-            true => format!(
+            format!(
                 " FROM accede_log WHERE {after}{durable} \
-                 AND NOT EXISTS (SELECT FROM accede_log WHERE idx = {}) \
-                 FOR KEY SHARE ON CONFLICT (idx) DO NOTHING",
+             AND NOT EXISTS (SELECT FROM accede_log WHERE idx = {}) \
+             FOR KEY SHARE ON CONFLICT (idx) DO NOTHING",
                 row.idx
-            ),
-            false => {
-                format!(" FROM accede_log FORCE INDEX (PRIMARY) WHERE {after} LOCK IN SHARE MODE")
-            }
+            )
+        } else {
+            format!(" FROM accede_log FORCE INDEX (PRIMARY) WHERE {after} LOCK IN SHARE MODE")
         };
         let insert = format!("{INSERT_ROW} SELECT {}, {recorded}, ", values(row));
         self.insert(self.dialect.message(&insert, &row.body, &source))
@@ -326,24 +326,26 @@ impl Tables for Session {
     async fn put_instance(&mut self, row: &InstanceRow) -> Result<(), StoreError> {
         let (id, beat, status) = (row.id, row.beat, self.dialect.value(&row.status));
         let row = format!("accede_log_instance (id, beat, status) SELECT {id}, {beat}, {status}");
-        let statement = match self.is_postgres() {
-            true => format!(
+        let statement = if self.is_postgres() {
+            format!(
                 "{NOT_DURABLE}INSERT INTO {row} \
-                 ON CONFLICT (id) DO UPDATE SET beat = excluded.beat, status = excluded.status"
-            ),
+             ON CONFLICT (id) DO UPDATE SET beat = excluded.beat, status = excluded.status"
+            )
+        } else {
             // A commit cannot skip the replica here, and MariaDB releases its row locks before it
             // waits. The named lock keeps each retry from leaving another waiting session.
-            false => format!(
+            format!(
                 "REPLACE INTO {row} FROM DUAL WHERE get_lock('accede {id}', {LOCK_TIMEOUT_SECS}); \
-                 DO release_lock('accede {id}')"
-            ),
+             DO release_lock('accede {id}')"
+            )
         };
-        match self.write(&statement).await? {
-            true => Ok(()),
-            false => Err(StoreError::from(Failure {
+        if self.write(&statement).await? {
+            Ok(())
+        } else {
+            Err(StoreError::from(Failure {
                 cause: Cause::Locked,
                 message: "an earlier write of this instance's status has not ended".to_owned(),
-            })),
+            }))
         }
     }
 

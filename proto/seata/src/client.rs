@@ -84,9 +84,10 @@ impl Client {
     /// it would take every status for a success.
     #[must_use]
     pub fn not_committed(self) -> Option<Reply> {
-        match self.is_java_from((1, 7)) {
-            true => Some(Reply::GlobalCommit(GlobalStatus::TimeoutRollbacking)),
-            false => self.error("the transaction rolls back".to_owned()),
+        if self.is_java_from((1, 7)) {
+            Some(Reply::GlobalCommit(GlobalStatus::TimeoutRollbacking))
+        } else {
+            self.error("the transaction rolls back".to_owned())
         }
     }
 }

@@ -57,9 +57,10 @@ impl Resource {
         let is_database = ["jdbc:", "://", "tcp(", "unix(", "@/", "password="]
             .iter()
             .any(|sign| given.contains(sign));
-        let name = match is_database {
-            true => format!("{PREFIX}{}", without_login(&without_password(given))),
-            false => format!("{PREFIX}{application}/{given}"),
+        let name = if is_database {
+            format!("{PREFIX}{}", without_login(&without_password(given)))
+        } else {
+            format!("{PREFIX}{application}/{given}")
         };
         let hash = Sha256::digest(&name);
         Self {

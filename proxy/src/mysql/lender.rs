@@ -196,9 +196,10 @@ impl Pipe {
         let has_extended_types = server.capabilities.has_extended_types;
         for (part, payload) in &parts {
             let (output, sequence) = (&mut self.output, &mut self.agent.sequence);
-            match *part == Part::Column && has_extended_types {
-                true => packet::write(output, sequence, &answer::without_extended_type(payload)?),
-                false => packet::write(output, sequence, payload),
+            if *part == Part::Column && has_extended_types {
+                packet::write(output, sequence, &answer::without_extended_type(payload)?)
+            } else {
+                packet::write(output, sequence, payload)
             }
         }
         if is_kept {
@@ -248,12 +249,13 @@ async fn read_response(
 ) -> Result<Vec<(Part, Bytes)>, Failure> {
     let (mut parts, mut bytes, mut fits) = (Vec::new(), 0, true);
     while !response.is_done() {
-        let first = match response.is_between_results() {
+        let first = if response.is_between_results() {
             // KILL QUERY between two statements makes MariaDB announce a result that it never sends.
-            true => timeout(COMMIT_SILENCE, server.link.frame())
+            timeout(COMMIT_SILENCE, server.link.frame())
                 .await
-                .map_err(|_| fatal("the database's response stopped halfway"))??,
-            false => server.link.frame().await?,
+                .map_err(|_| fatal("the database's response stopped halfway"))??
+        } else {
+            server.link.frame().await?
         };
         let part = response.advance(&first)?;
         if response.awaits_file {

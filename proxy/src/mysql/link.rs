@@ -41,9 +41,10 @@ impl Link {
 
     /// Reads more input. Safe to cancel.
     pub(super) async fn fill(&mut self) -> io::Result<()> {
-        self.input.reserve(match self.is_large {
-            true => CHUNK_BYTES,
-            false => IDLE_BYTES / 2,
+        self.input.reserve(if self.is_large {
+            CHUNK_BYTES
+        } else {
+            IDLE_BYTES / 2
         });
         let room = self.input.capacity() - self.input.len();
         let read = self.stream.read_buf(&mut self.input).await;

@@ -88,9 +88,10 @@ pub(super) async fn log_in(
         client: is_secure,
         server: uses_tls || upstream.is_unix_socket(),
     };
-    match authenticate((client, &mut server), shared, security, login.has_secret).await? {
-        true => Ok((server, security)),
-        false => Err(Failure::Lost),
+    if authenticate((client, &mut server), shared, security, login.has_secret).await? {
+        Ok((server, security))
+    } else {
+        Err(Failure::Lost)
     }
 }
 
@@ -188,16 +189,13 @@ pub(super) async fn authenticate(
         };
         if SHA2_VERDICTS.contains(&&packet[..]) && security.client != security.server {
             // Refused also while the password is cached, because it would fail after a restart.
-            return Err(denied(match security.client {
-                true => {
-                    "caching_sha2_password would send the password to the database unencrypted; \
-                         let the proxy reach it with TLS, or connect to the proxy with plain TCP"
-                }
-                false => {
-                    "caching_sha2_password needs a secure connection to the proxy if the proxy \
-                          has one to the database; connect with TLS, or let the proxy --listen on a Unix \
-                          socket"
-                }
+            return Err(denied(if security.client {
+                "caching_sha2_password would send the password to the database unencrypted; \
+                     let the proxy reach it with TLS, or connect to the proxy with plain TCP"
+            } else {
+                "caching_sha2_password needs a secure connection to the proxy if the proxy \
+                      has one to the database; connect with TLS, or let the proxy --listen on a Unix \
+                      socket"
             }));
         }
         let is_accepted = packet.first() == Some(&0);

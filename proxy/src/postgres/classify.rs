@@ -72,14 +72,16 @@ pub(crate) fn split_script(sql: &Bytes) -> Vec<Bytes> {
     parts.map(text).collect()
 }
 
-/// Whether a text begins by dropping a part of the capture, in the words of `pg_dump --clean`.
+/// Whether a text drops a table or a view of the capture, in the words of `pg_dump --clean`. The
+/// capture's own migration drops only functions.
 pub(crate) fn drops_capture(sql: &[u8]) -> bool {
-    let dropped = without_leading_comments(sql).strip_prefix(b"DROP ");
-    let words = dropped.unwrap_or_default().split(u8::is_ascii_whitespace);
-    // The name follows the kind of object, and perhaps IF EXISTS.
-    words
-        .take(4)
-        .any(|word| word.starts_with(b"accede_capture."))
+    let mut words = without_leading_comments(sql).split(u8::is_ascii_whitespace);
+    let drops = words.next() == Some(b"DROP") && matches!(words.next(), Some(b"TABLE" | b"VIEW"));
+    // The name may follow IF EXISTS.
+    drops
+        && words
+            .take(3)
+            .any(|word| word.starts_with(b"accede_capture."))
 }
 
 fn read(sql: &[u8], mode: Mode) -> (Statement, bool) {
@@ -228,12 +230,13 @@ fn search(statement: &Scanned<'_>) -> Option<Search> {
 /// Classifies a statement if it changes `accede.xid`.
 pub(crate) fn xid_change(statement: &Scanned<'_>, mode: Mode) -> Option<Statement> {
     if let Some(value) = statement.keywords.xid_argument {
-        let value = match value.starts_with('\'') {
+        let value = if !value.starts_with('\'') && mode == Mode::At {
             // The value is not a literal, so it may be empty or an XID. Assume that it is empty
             // only in AT mode, where the capture would refuse writes under an XID that was set
             // in this way.
-            false if mode == Mode::At => "",
-            _ => value.trim_matches('\''),
+            ""
+        } else {
+            value.trim_matches('\'')
         };
         return Some(bypasses_proxy("set_config", value, Statement::Work));
     }

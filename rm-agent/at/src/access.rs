@@ -206,9 +206,10 @@ impl<'a> Text<'a> {
             _ => return None,
         };
         let name = text.get(1..text.len() - 1)?;
-        Some(match name.contains(quote) {
-            true => name.replace(&quote.repeat(2), quote).into(),
-            false => name.into(),
+        Some(if name.contains(quote) {
+            name.replace(&quote.repeat(2), quote).into()
+        } else {
+            name.into()
         })
     }
 
@@ -277,9 +278,10 @@ impl<'a> Text<'a> {
 
     /// The index of the unqualified name of the verb's table.
     fn table_at(&self, verb: usize) -> Option<usize> {
-        let mut index = match self.is(verb, &["select"]) {
-            true => self.find(verb, &["from"])?,
-            false => verb + 1,
+        let mut index = if self.is(verb, &["select"]) {
+            self.find(verb, &["from"])?
+        } else {
+            verb + 1
         };
         while self.is(index, &tables::FILLERS) {
             index += 1;

@@ -137,11 +137,14 @@ pub fn named_keys(table: &Table, image: &RowImage) -> LockKeys {
     let is_given = |column: &usize| image.values[*column].is_some();
     let indexes = table.unique.iter();
     let values = indexes
-        .filter(|index| match index.nulls_are_equal {
-            // This index treats NULLs as equal, so a NULL may be a real value instead of an unknown
-            // one, and one known column is enough.
-            true => index.columns.iter().any(is_given),
-            false => !index.columns.is_empty() && index.columns.iter().all(is_given),
+        .filter(|index| {
+            if index.nulls_are_equal {
+                // This index treats NULLs as equal, so a NULL may be a real value instead of an unknown
+                // one, and one known column is enough.
+                index.columns.iter().any(is_given)
+            } else {
+                !index.columns.is_empty() && index.columns.iter().all(is_given)
+            }
         })
         .filter_map(|index| unique_key(table, index, &index.columns, image));
     let of_row = table.key.iter().all(is_given);

@@ -188,10 +188,10 @@ impl Text<'_> {
         let alias = last + 1 + usize::from(self.is(last + 1, "as"));
         let is_keyword = self.is(alias, NO_ALIAS)
             || self.syntax == Syntax::MySql && self.is(alias, NO_ALIAS_IN_MYSQL);
-        let (first, last) = match part.contains(&alias) && self.name(alias).is_some() && !is_keyword
-        {
-            true => (alias, alias),
-            false => (first, last),
+        let (first, last) = if part.contains(&alias) && self.name(alias).is_some() && !is_keyword {
+            (alias, alias)
+        } else {
+            (first, last)
         };
         // Anything else is a function, renames the columns, or has the alias further on.
         let is_plain = last + 1 == part.end

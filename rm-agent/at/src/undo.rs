@@ -317,9 +317,10 @@ impl Changes {
     }
 
     fn lock(&mut self, table: &Table, before: Option<&RowImage>, after: Option<&RowImage>) {
-        match self.marks == 0 && !self.is_lenient {
-            true => self.locks.add(table, before, after),
-            false => self.add_keys(table, before, after),
+        if self.marks == 0 && !self.is_lenient {
+            self.locks.add(table, before, after)
+        } else {
+            self.add_keys(table, before, after)
         }
     }
 

@@ -113,9 +113,10 @@ fn client<T: FromClientConfig + Send>(
                 KafkaError::ClientConfig(_, why, ..) => why,
                 other => other.to_string(),
             };
-            let hint = match why.contains("OpenSSL") || why.contains("No provider for SASL") {
-                true => "; TLS and SCRAM need a build with the feature kafka-tls",
-                false => "",
+            let hint = if why.contains("OpenSSL") || why.contains("No provider for SASL") {
+                "; TLS and SCRAM need a build with the feature kafka-tls"
+            } else {
+                ""
             };
             Error::Unfit(format!("invalid settings in the Kafka URL: {why}{hint}"))
         })

@@ -113,11 +113,12 @@ impl Connection {
         }
         let options =
             single_login_options(url).tls_client_config(tls::client_config().map_err(unavailable)?);
-        let options = match requires_tls {
-            true => options.require_tls(true),
+        let options = if requires_tls {
+            options.require_tls(true)
+        } else {
             // Make TLS optional explicitly, because a client with a TLS configuration would
             // otherwise require it.
-            false => options.tls_optional(),
+            options.tls_optional()
         };
         let forbidden = watch::Sender::default();
         let options = noting_forbidden(options, forbidden.clone());
@@ -155,11 +156,12 @@ impl Connection {
 
     fn check_stored(&self, topic: &str) -> Result<(), String> {
         let Config { name, subjects, .. } = &self.stream.cached_info().config;
-        match subjects.iter().any(|pattern| matches(pattern, topic)) {
-            true => Ok(()),
-            false => Err(format!(
+        if subjects.iter().any(|pattern| matches(pattern, topic)) {
+            Ok(())
+        } else {
+            Err(format!(
                 "NATS stream {name} does not store {topic:?}; add the topic to its subjects"
-            )),
+            ))
         }
     }
 
@@ -245,9 +247,10 @@ fn single_login_options(url: &Url) -> ConnectOptions {
     }
     let used = AtomicBool::new(false);
     let login = move |_| {
-        std::future::ready(match used.swap(true, Ordering::Relaxed) {
-            false => Ok(auth.clone()),
-            true => Err(AuthError::new("the connection was lost")),
+        std::future::ready(if used.swap(true, Ordering::Relaxed) {
+            Err(AuthError::new("the connection was lost"))
+        } else {
+            Ok(auth.clone())
         })
     };
     ConnectOptions::with_auth_callback(login).max_reconnects(1)
@@ -331,9 +334,10 @@ impl Sender for Connection {
                 retried.insert(&message.topic);
             }
             sending.push(async move {
-                match waits {
-                    true => Ok(Err(no_permission(message))),
-                    false => this.publish(message).await,
+                if waits {
+                    Ok(Err(no_permission(message)))
+                } else {
+                    this.publish(message).await
                 }
             });
         }

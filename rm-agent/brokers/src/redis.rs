@@ -165,11 +165,12 @@ impl Sender for Writer {
     }
 
     async fn is_unbroken(&mut self) -> Result<(), Error> {
-        match replication_identity(&mut self.connection).await? == self.replication_identity {
-            true => Ok(()),
-            false => Err(unavailable(
+        if replication_identity(&mut self.connection).await? == self.replication_identity {
+            Ok(())
+        } else {
+            Err(unavailable(
                 "Redis has changed its role or its replication id",
-            )),
+            ))
         }
     }
 }

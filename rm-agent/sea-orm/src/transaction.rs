@@ -61,14 +61,12 @@ impl Open {
         match (number, commits) {
             (0, _) => {
                 self.numbers.clear();
-                on_any!(
-                    self.local.take().ok_or_else(ended)?,
-                    |local| match commits {
-                        // Boxed, so that callers' futures stay below the compiler's depth limit.
-                        true => Box::pin(local.commit()).await,
-                        false => local.rollback().await,
-                    }
-                )
+                on_any!(self.local.take().ok_or_else(ended)?, |local| if commits {
+                    // Boxed, so that callers' futures stay below the compiler's depth limit.
+                    Box::pin(local.commit()).await
+                } else {
+                    local.rollback().await
+                })
                 .map_err(exec_error)
             }
             _ => {

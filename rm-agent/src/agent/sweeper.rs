@@ -145,9 +145,10 @@ impl Sweeper {
 
     /// The age from which an unfinished branch is examined.
     fn leftover_age(&self) -> Duration {
-        match self.is_following() {
-            true => Duration::ZERO,
-            false => self.limits.leftover_age,
+        if self.is_following() {
+            Duration::ZERO
+        } else {
+            self.limits.leftover_age
         }
     }
 

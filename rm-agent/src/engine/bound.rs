@@ -68,9 +68,12 @@ pub(crate) fn of_mysql(mut arguments: MySqlArguments) -> Vec<Parameter> {
         |index: usize| (nulls.get(index / 8)).is_none_or(|byte| byte >> (index % 8) & 1 == 1);
     let mut rest = &values[..];
     let types = types.split("type: ").skip(1).take(count).enumerate();
-    let read = |(index, of_type)| match is_null(index) {
-        true => Some(Parameter::Unknown),
-        false => next_of_mysql(&mut rest, of_type),
+    let read = |(index, of_type)| {
+        if is_null(index) {
+            Some(Parameter::Unknown)
+        } else {
+            next_of_mysql(&mut rest, of_type)
+        }
     };
     types.map_while(read).collect()
 }
@@ -143,9 +146,10 @@ mod tests {
         arguments.add("tea").expect("adds");
         let max = u64::MAX.to_string();
         let expected = ["-2", "", &long, "", &max, "7", "-70000", "1", "", "tea"].map(|text| {
-            match text.is_empty() {
-                true => Parameter::Unknown,
-                false => Parameter::Text(text.into()),
+            if text.is_empty() {
+                Parameter::Unknown
+            } else {
+                Parameter::Text(text.into())
             }
         });
         assert_eq!(of_mysql(arguments), expected);

@@ -213,9 +213,10 @@ impl<DB: Dialect> AtConnection<DB> {
 
     /// The writes that the application's next statement belongs to.
     pub(crate) fn next_writes(&self) -> Writes {
-        match self.autocommits {
-            true => self.pool.next_writes(),
-            false => self.writes.clone(),
+        if self.autocommits {
+            self.pool.next_writes()
+        } else {
+            self.writes.clone()
         }
     }
 

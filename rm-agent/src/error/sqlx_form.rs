@@ -75,9 +75,10 @@ impl DatabaseError for AgentError {
     }
 
     fn code(&self) -> Option<Cow<'_, str>> {
-        let own = match has_timed_out(&self.own) {
-            true => codes::LOCK_NOT_AVAILABLE,
-            false => codes::SERIALIZATION_FAILURE,
+        let own = if has_timed_out(&self.own) {
+            codes::LOCK_NOT_AVAILABLE
+        } else {
+            codes::SERIALIZATION_FAILURE
         };
         self.original().map_or(Some(own.into()), |it| it.code())
     }

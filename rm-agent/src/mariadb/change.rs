@@ -135,9 +135,10 @@ impl ChangePlan {
             keys.literal_condition(reference)
         };
         let writing = statement.with_text(self.writing.to(&condition), arguments);
-        Ok(match self.writing.can_bind_keys {
-            true => writing,
-            false => writing.cached(false),
+        Ok(if self.writing.can_bind_keys {
+            writing
+        } else {
+            writing.cached(false)
         })
     }
 

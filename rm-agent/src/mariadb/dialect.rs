@@ -166,9 +166,10 @@ impl Dialect for MySql {
                     pool.before_read_view(&mut branch.basis).await?;
                 }
                 let plan = pool.planner().replan(sql, connection.pooled.get()).await;
-                match branch.as_ref().is_some_and(|branch| branch.is_ordinary()) {
-                    true => pool.or_read(sql, plan.map_err(Into::into)).await?,
-                    false => plan?,
+                if branch.as_ref().is_some_and(|branch| branch.is_ordinary()) {
+                    pool.or_read(sql, plan.map_err(Into::into)).await?
+                } else {
+                    plan?
                 }
             };
             if let Some(branch) = branch.filter(|_| undone::opens_read_view(&plan)) {
@@ -213,9 +214,10 @@ impl Dialect for MySql {
             let (sql, xid) = (statement.sql.as_str(), connection.xid());
             let filters = connection.pool.skip_filters(sql, xid).await?;
             let statement = statement.filtered(filters);
-            match connection.is_ordinary() {
-                true => Box::pin(connection.run_revocably(statement, plan)).await,
-                false => connection.run_planned(statement, plan).await,
+            if connection.is_ordinary() {
+                Box::pin(connection.run_revocably(statement, plan)).await
+            } else {
+                connection.run_planned(statement, plan).await
             }
         })
     }

@@ -419,9 +419,10 @@ pub(super) fn read_sql(table: &Table, condition: &str) -> String {
 /// Like [`read_sql`], for a condition on the primary key. In a small table, the server would rather
 /// scan all rows or an index that covers them, and lock whatever it scans.
 pub(super) fn read_by_key_sql(table: &Table, condition: &str) -> String {
-    match table.has_primary_index {
-        true => read_with_hint(table, " FORCE INDEX (PRIMARY)", condition),
-        false => read_sql(table, condition),
+    if table.has_primary_index {
+        read_with_hint(table, " FORCE INDEX (PRIMARY)", condition)
+    } else {
+        read_sql(table, condition)
     }
 }
 

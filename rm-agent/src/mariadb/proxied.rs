@@ -291,9 +291,10 @@ impl Loan {
             return Err(error.into());
         }
         let open = self.branch.as_mut().expect("only called for a branch");
-        let then = match rolls_back {
-            true => Extent::PART.commit_unrecorded(),
-            false => "SAVEPOINT accede_begun",
+        let then = if rolls_back {
+            Extent::PART.commit_unrecorded()
+        } else {
+            "SAVEPOINT accede_begun"
         };
         session::send(
             open.pooled.get(),
@@ -433,9 +434,10 @@ pub(super) async fn plan(
     }
     with_catalog(pool, sql, move |planner, sql, connection| {
         Box::pin(async move {
-            match is_prepared {
-                true => planner.plan(&sql, connection).await,
-                false => Ok(planner.plan_once(&sql, connection).await?.0),
+            if is_prepared {
+                planner.plan(&sql, connection).await
+            } else {
+                Ok(planner.plan_once(&sql, connection).await?.0)
             }
         })
     })

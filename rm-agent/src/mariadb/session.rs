@@ -205,9 +205,10 @@ pub(super) fn begin_unchecked(lock_timeout_s: u64) -> String {
 
 /// Like [`begin`], for ordinary work, which keeps the session's lock timeout.
 pub(super) fn begin_ordinary(is_checked: bool) -> String {
-    let settings = match is_checked {
-        true => String::new(),
-        false => format!("{READ_SETTINGS}; "),
+    let settings = if is_checked {
+        String::new()
+    } else {
+        format!("{READ_SETTINGS}; ")
     };
     format!(
         "SET SESSION autocommit = 0, {EMPTY_CAPTURE}, {BEGAN} = {NOW}; {settings}\

@@ -71,9 +71,10 @@ impl AtConnection {
             *self.pooled.session() = Session::default();
         }
         let begin = with_modes(self.pool.begin_sql(), self.modes);
-        let snapshot = match self.own_branch().basis.needs_snapshot() {
-            true => format!("; {SNAPSHOT}"),
-            false => String::new(),
+        let snapshot = if self.own_branch().basis.needs_snapshot() {
+            format!("; {SNAPSHOT}")
+        } else {
+            String::new()
         };
         let message = |session: Session| match session.backend {
             // Ordinary work keeps its own timeout, and may still have to send SET TRANSACTION.

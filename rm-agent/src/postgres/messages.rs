@@ -74,11 +74,12 @@ fn literal(text: Option<&String>) -> String {
     let Some(text) = text else {
         return "NULL".to_owned();
     };
-    match text.is_ascii() {
-        true => format!("E'{}'", text.replace('\\', r"\\").replace('\'', "''")),
-        false => format!(
+    if text.is_ascii() {
+        format!("E'{}'", text.replace('\\', r"\\").replace('\'', "''"))
+    } else {
+        format!(
             r"convert_from(E'\\x{}', 'UTF8')",
             hex::encode(text.as_bytes())
-        ),
+        )
     }
 }

@@ -213,9 +213,10 @@ async fn roll_back_once(
     strategy: UndoStrategy,
     waits: &mut RowWaits,
 ) -> Result<(), Failure> {
-    let settings = match waits.awaits_row() {
-        true => String::new(),
-        false => format!("; {}", lock::shorten_timeout(waits)),
+    let settings = if waits.awaits_row() {
+        String::new()
+    } else {
+        format!("; {}", lock::shorten_timeout(waits))
     };
     let mut pooled = begin(pool, &settings).await?;
     match roll_back_inside(&mut pooled, key, was_done, policy, strategy, waits).await {

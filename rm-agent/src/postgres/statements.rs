@@ -86,9 +86,10 @@ impl AtConnection {
 
     /// Leaves the limit on the number of rows only to a branch's statement.
     fn limited(&self, statement: Statement) -> Statement {
-        match self.is_ordinary() {
-            true => statement.unlimited(),
-            false => statement,
+        if self.is_ordinary() {
+            statement.unlimited()
+        } else {
+            statement
         }
     }
 

@@ -35,9 +35,10 @@ WHERE l.pid = pg_catalog.pg_backend_pid() AND l.mode IN ('RowShareLock', 'RowExc
 
 /// Like [`SEARCHED_TABLES`], and with the tables that the transaction may have truncated.
 pub(super) fn locked_tables(truncates: bool) -> String {
-    match truncates {
-        true => SEARCHED_TABLES.replace("IN ('Row", "IN ('AccessExclusiveLock', 'Row"),
-        false => SEARCHED_TABLES.to_owned(),
+    if truncates {
+        SEARCHED_TABLES.replace("IN ('Row", "IN ('AccessExclusiveLock', 'Row")
+    } else {
+        SEARCHED_TABLES.to_owned()
     }
 }
 
@@ -82,15 +83,14 @@ pub(super) fn concerns(keys: &[i64], orphans: bool) -> String {
 /// The query for the XIDs of the branches that can still be undone and whose undo records meet
 /// `condition`. Only a proxy in AT `has_checkpoint`, and only if its role may read it.
 pub(super) fn query(condition: &str, has_checkpoint: bool) -> String {
-    match has_checkpoint {
+    if has_checkpoint {
         // The planner cannot know that the checkpoint leaves only a few records.
-        true => format!(
+        format!(
             "SET LOCAL enable_seqscan = off; SET LOCAL enable_bitmapscan = off; SET LOCAL jit = off; \
-             SELECT DISTINCT xid FROM accede_undecided() WHERE {condition}"
-        ),
-        false => format!(
-            "SELECT DISTINCT xid FROM undo_log WHERE log_status = {UNDOABLE} AND ({condition})"
-        ),
+         SELECT DISTINCT xid FROM accede_undecided() WHERE {condition}"
+        )
+    } else {
+        format!("SELECT DISTINCT xid FROM undo_log WHERE log_status = {UNDOABLE} AND ({condition})")
     }
 }
 
@@ -137,17 +137,18 @@ pub(super) fn rolling_back(holder: i64) -> Error {
 }
 
 fn timed_out(holder: u64, is_search: bool) -> Error {
-    let message = match is_search {
-        true => format!(
+    let message = if is_search {
+        format!(
             "Accede cannot tell which rows this statement has touched or missed, so it waits for \
-             all global transactions that have written its table, and {holder:016x} has not ended; \
-             retry it, or write it in more common syntax"
-        ),
-        false => format!(
+         all global transactions that have written its table, and {holder:016x} has not ended; \
+         retry it, or write it in more common syntax"
+        )
+    } else {
+        format!(
             "this write is too large to check row by row, or changes a table that it has locked, \
-             so it waits for all global transactions in this database, and {holder:016x} has not \
-             ended; retry it, or split it into smaller local transactions"
-        ),
+         so it waits for all global transactions in this database, and {holder:016x} has not \
+         ended; retry it, or split it into smaller local transactions"
+        )
     };
     let (holder, refused) = (
         Xid::from_u64(holder),

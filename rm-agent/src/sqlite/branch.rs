@@ -65,9 +65,10 @@ impl AtConnection {
             catalog,
             is_tracked: true,
         }));
-        match self.is_ordinary() {
-            true => self.begin_ordinary().await,
-            false => Ok(()),
+        if self.is_ordinary() {
+            self.begin_ordinary().await
+        } else {
+            Ok(())
         }
     }
 

@@ -41,9 +41,10 @@ impl AtPool {
         let failed = || Error::database(LOOKING);
         let mut awaited = writers(connection).await.map_err(failed())?;
         let until = clock::now()
-            + match has_lock {
-                true => limits::UNDO_GRACE,
-                false => self.lock_wait(),
+            + if has_lock {
+                limits::UNDO_GRACE
+            } else {
+                self.lock_wait()
             };
         loop {
             if self.undecided_among(awaited.clone(), None).await.is_empty() {
@@ -64,9 +65,10 @@ impl AtPool {
 impl AtConnection {
     /// Follows the BEGIN of an ordinary transaction.
     pub(super) async fn begin_ordinary(&mut self) -> Result<(), sqlx::Error> {
-        match writers(self.pooled.get()).await?.is_empty() {
-            true => self.stop_tracking().await,
-            false => Ok(()),
+        if writers(self.pooled.get()).await?.is_empty() {
+            self.stop_tracking().await
+        } else {
+            Ok(())
         }
     }
 

@@ -88,15 +88,17 @@ where
 
     /// Decides the transaction, runs phase two and returns the decision.
     pub(crate) async fn end(&self, can_commit: bool) -> Result<Decision, Failure> {
-        let wanted = match can_commit {
-            true => self.script.wanted,
-            false => Decision::RollBack,
+        let wanted = if can_commit {
+            self.script.wanted
+        } else {
+            Decision::RollBack
         };
         let decision = self.coordinator.decide(self.xid, wanted);
         self.finish_all().await?;
-        match self.coordinator.has_ended(self.xid) {
-            true => Ok(decision),
-            false => Err(Failure::NotEnded),
+        if self.coordinator.has_ended(self.xid) {
+            Ok(decision)
+        } else {
+            Err(Failure::NotEnded)
         }
     }
 
@@ -199,9 +201,10 @@ pub(crate) async fn die_at_each_step<F: Future>(
     for step in 1..=SWEEP_STEPS {
         let mut attempt = Box::pin(work());
         let limited = async {
-            match has_died_after_handler {
-                true => Some(attempt.as_mut().await),
-                false => until_handler_returns(attempt.as_mut()).await,
+            if has_died_after_handler {
+                Some(attempt.as_mut().await)
+            } else {
+                until_handler_returns(attempt.as_mut()).await
             }
         };
         match polled(step, limited).await.map(|ended| ended.is_some()) {

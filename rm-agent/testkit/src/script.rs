@@ -85,9 +85,10 @@ impl Script {
             5..=7 => TryFault::Dies(random.random_range(1..=MAX_POLLS)),
             _ => TryFault::Late(random.random_range(1..=MAX_POLLS)),
         };
-        let wanted = match random.random_bool(0.6) {
-            true => Decision::Commit,
-            false => Decision::RollBack,
+        let wanted = if random.random_bool(0.6) {
+            Decision::Commit
+        } else {
+            Decision::RollBack
         };
         let deliveries = (0..random.random_range(0..=3)).map(|_| match random.random_range(0..4) {
             0 | 1 => Delivery::Dies(random.random_range(1..=MAX_POLLS)),

@@ -210,13 +210,14 @@ impl Server {
 
 /// The instance needs no privilege, so that all roles agree on it. A standby is always read-only.
 fn postgres_query(has_identity: bool) -> String {
-    let (system, timeline) = match has_identity {
-        true => (
+    let (system, timeline) = if has_identity {
+        (
             "(pg_control_system()).system_identifier",
             "CASE WHEN NOT pg_is_in_recovery() \
-             THEN left(pg_walfile_name(pg_current_wal_lsn()), 8) END",
-        ),
-        false => ("NULL::text", "NULL::text"),
+         THEN left(pg_walfile_name(pg_current_wal_lsn()), 8) END",
+        )
+    } else {
+        ("NULL::text", "NULL::text")
     };
     format!(
         "SELECT (current_setting('transaction_read_only') = 'off')::int, \
@@ -230,13 +231,14 @@ fn postgres_query(has_identity: bool) -> String {
 /// The uptime counts up to the statement's start, so the difference is constant. The nodes of a
 /// Galera cluster or a replication group are one server.
 fn mysql_query(is_mariadb: bool) -> String {
-    let (schema, id, read_only) = match is_mariadb {
-        true => ("information_schema", "@@server_id", "@@tx_read_only"),
-        false => (
+    let (schema, id, read_only) = if is_mariadb {
+        ("information_schema", "@@server_id", "@@tx_read_only")
+    } else {
+        (
             "performance_schema",
             "@@server_uuid",
             "@@transaction_read_only",
-        ),
+        )
     };
     let value = |table: &str, name: &str| {
         format!(

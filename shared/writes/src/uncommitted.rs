@@ -38,9 +38,10 @@ impl Uncommitted {
     /// Notes a write that has succeeded.
     pub fn note_write(&mut self, has_changed_rows: bool) {
         self.has_changes |= has_changed_rows;
-        self.last_write = match has_changed_rows {
-            true => LastWrite::Changed,
-            false => LastWrite::Missed,
+        self.last_write = if has_changed_rows {
+            LastWrite::Changed
+        } else {
+            LastWrite::Missed
         };
     }
 

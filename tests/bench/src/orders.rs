@@ -157,9 +157,10 @@ async fn measure(
     servers: &Servers,
 ) -> anyhow::Result<Vec<Curve>> {
     for shop in shops {
-        let time = match shop.way.is_java() {
-            true => Duration::from_secs(options.warm_up),
-            false => RUST_WARM_UP,
+        let time = if shop.way.is_java() {
+            Duration::from_secs(options.warm_up)
+        } else {
+            RUST_WARM_UP
         };
         progress(format!("warming up {} for up to {time:?}", shop.way));
         round::warm_up(shop, &options.workload, time).await?;

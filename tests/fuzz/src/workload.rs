@@ -227,9 +227,10 @@ impl Workload {
                 ACTIONS[self.random.below(ACTIONS.len())].into()
             }
         };
-        let payload: &[u8] = match mode.takes_payload() {
-            true => b"{\"amount\":5}",
-            false => b"",
+        let payload: &[u8] = if mode.takes_payload() {
+            b"{\"amount\":5}"
+        } else {
+            b""
         };
         Command::RegisterBranch(RegisterBranch {
             xid: self.xid(),
@@ -257,9 +258,10 @@ impl Workload {
 
     fn step_of_saga(&mut self, at: usize) -> StepPlan {
         let callback = self.random.below(4) == 0;
-        let place = match callback {
-            true => "http://parcels.example/steps/book",
-            false => ACTIONS[self.random.below(ACTIONS.len())],
+        let place = if callback {
+            "http://parcels.example/steps/book"
+        } else {
+            ACTIONS[self.random.below(ACTIONS.len())]
         };
         let after = (0..at).filter(|_| self.random.below(2) == 0);
         StepPlan {

@@ -210,12 +210,13 @@ fn held() -> Vec<Check> {
 
 fn paxos() -> Vec<Check> {
     let paxos = |name, expected, model: Paxos| {
-        let nodes = match model.votes {
-            true => format!(
+        let nodes = if model.votes {
+            format!(
                 "{} participants, 1 node that takes over",
                 limits::PAXOS_PARTIES
-            ),
-            false => format!("{} proposers", model.ballots),
+            )
+        } else {
+            format!("{} proposers", model.ballots)
         };
         let nodes = format!("{} acceptors, {nodes}", limits::PAXOS_ACCEPTORS);
         let faults = "messages late, duplicated, lost; one acceptor stays down";
@@ -269,10 +270,11 @@ fn redlock() -> Vec<Check> {
 
 fn registration() -> Vec<Check> {
     let nodes = format!("1 coordinator, {} databases", limits::BRANCHES);
-    let with = |agents_leave, name, expected, answer| {
-        let faults = match agents_leave {
-            false => "crashes that lose unsynced writes; late local commits",
-            true => "crashes that lose unsynced writes; late local commits; agents stay down",
+    let with = |agents_leave: bool, name, expected, answer| {
+        let faults = if !agents_leave {
+            "crashes that lose unsynced writes; late local commits"
+        } else {
+            "crashes that lose unsynced writes; late local commits; agents stay down"
         };
         let model = Registration {
             answer,

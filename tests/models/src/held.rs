@@ -203,9 +203,10 @@ impl Held {
                 (s.is_request_logged, s.is_inherited) = (true, false);
             });
         }
-        let may_be_prepared = match state.is_inherited {
-            true => !self.has(Bug::ForgetsEarlyPrepares),
-            false => state.is_requested,
+        let may_be_prepared = if state.is_inherited {
+            !self.has(Bug::ForgetsEarlyPrepares)
+        } else {
+            state.is_requested
         };
         if !may_be_prepared {
             next.add(state, Step::GiveUp, |s| {
@@ -227,9 +228,10 @@ impl Held {
             return;
         }
         let is_hidden = |branch: &Branch| branch.has_written && branch.stored != Stored::Committed;
-        let seen = match state.branches.iter().any(is_hidden) {
-            true => Outcome::Aborted,
-            false => Outcome::Committed,
+        let seen = if state.branches.iter().any(is_hidden) {
+            Outcome::Aborted
+        } else {
+            Outcome::Committed
         };
         next.add(state, Step::Respond, |s| s.seen = Some(seen));
     }
@@ -302,11 +304,12 @@ impl Model for Held {
         let has_voted = |b: usize| self.is_last(b) || state.branches[b].logged.is_some();
         let is_early = state.is_request_logged && self.has(Bug::DelegatesEarly);
         if is_early || (0..HELD_BRANCHES).all(has_voted) {
-            match self.commits_last {
-                true => next.add(state, Step::Delegate, |s| s.is_delegated = true),
-                false => next.add(state, Step::Commit, |s| {
+            if self.commits_last {
+                next.add(state, Step::Delegate, |s| s.is_delegated = true)
+            } else {
+                next.add(state, Step::Commit, |s| {
                     s.decision = Some(Outcome::Committed)
-                }),
+                })
             }
         }
     }

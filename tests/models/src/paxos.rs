@@ -108,9 +108,10 @@ impl Paxos {
 
     /// Returns the value that a proposer picks if no acceptor reports an accepted value.
     const fn own_value(&self, ballot: u8) -> Outcome {
-        match self.votes || ballot.is_multiple_of(2) {
-            true => Outcome::Aborted,
-            false => Outcome::Committed,
+        if self.votes || ballot.is_multiple_of(2) {
+            Outcome::Aborted
+        } else {
+            Outcome::Committed
         }
     }
 

@@ -140,12 +140,13 @@ impl Model for Postponed {
 
     /// A global commit must keep exactly the rows whose local commits were acknowledged.
     fn parties(&self, state: &State) -> Vec<Party> {
-        let rows = state
-            .decision
-            .map(|decision| match state.rows == state.acknowledged {
-                true => decision,
-                false => Outcome::Aborted,
-            });
+        let rows = state.decision.map(|decision| {
+            if state.rows == state.acknowledged {
+                decision
+            } else {
+                Outcome::Aborted
+            }
+        });
         let party = |decided| Party {
             decided,
             voted_yes: true,

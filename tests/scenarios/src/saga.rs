@@ -35,9 +35,10 @@ impl Planned {
         if let Some(after) = &self.after {
             step = after.iter().fold(step.at_once(), Step::after);
         }
-        Ok(match self.forward {
-            true => step.retry_forward(),
-            false => step.retry_backward(self.attempts),
+        Ok(if self.forward {
+            step.retry_forward()
+        } else {
+            step.retry_backward(self.attempts)
         })
     }
 }

@@ -39,9 +39,10 @@ pub fn is_mysql() -> bool {
 /// fsync is made cheap instead of being turned off.
 fn memory() -> PathBuf {
     let shared = Path::new("/dev/shm");
-    match shared.is_dir() {
-        true => shared.to_owned(),
-        false => std::env::temp_dir(),
+    if shared.is_dir() {
+        shared.to_owned()
+    } else {
+        std::env::temp_dir()
     }
 }
 
@@ -61,9 +62,10 @@ pub fn start() -> Server {
 #[must_use]
 pub fn start_with(options: &str) -> Server {
     let port = free_port();
-    let (kind, usual) = match is_mysql() {
-        true => (Kind::MySql, MYSQL),
-        false => (Kind::MariaDb, MARIADB),
+    let (kind, usual) = if is_mysql() {
+        (Kind::MySql, MYSQL)
+    } else {
+        (Kind::MariaDb, MARIADB)
     };
     let supervisor = kind.supervised(&memory(), port, &format!("{usual} {options}"), &[]);
     Server {

@@ -52,9 +52,10 @@ pub const MOST_UNOPTIMIZED: u64 = 100_000;
 /// The binary that is fast enough for this number of transactions.
 #[must_use]
 pub fn binary_for(transactions: u64) -> &'static Path {
-    match transactions > MOST_UNOPTIMIZED {
-        true => release_binary(),
-        false => binary(),
+    if transactions > MOST_UNOPTIMIZED {
+        release_binary()
+    } else {
+        binary()
     }
 }
 

@@ -44,14 +44,15 @@ pub(super) enum Refusal {
 
 fn of_commit(error: &CommitError) -> String {
     let xid = error.xid();
-    match error.is_unknown() {
-        true => format!(
+    if error.is_unknown() {
+        format!(
             "the outcome of transaction {xid} is unknown; retry the request only with the \
-             same Idempotency-Key"
-        ),
-        false => format!(
+         same Idempotency-Key"
+        )
+    } else {
+        format!(
             "nothing took effect: transaction {xid} was rolled back; the request can be retried"
-        ),
+        )
     }
 }
 

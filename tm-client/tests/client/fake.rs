@@ -381,9 +381,10 @@ impl State {
                     return false;
                 }
                 let is_other = |(_, ask): &Frame| matches!(ask, Ask::StartSaga(before) if before.xid == start.xid && before.request != start.request);
-                match self.frames.iter().any(is_other) {
-                    true => Some(Event::Refusal(refusal(Code::OtherSaga, "it has one"))),
-                    false => Some(saga(&start)),
+                if self.frames.iter().any(is_other) {
+                    Some(Event::Refusal(refusal(Code::OtherSaga, "it has one")))
+                } else {
+                    Some(saga(&start))
                 }
             }
             Ask::Close(_) => return false,

@@ -25,9 +25,12 @@ impl Driver for XidPool {
             }
             Ok(())
         };
-        let work = move |connection: &mut PgConnection| match autocommit {
-            true => all(connection),
-            false => connection.transaction(all),
+        let work = move |connection: &mut PgConnection| {
+            if autocommit {
+                all(connection)
+            } else {
+                connection.transaction(all)
+            }
         };
         Ok(XidPool::run(self, work).await??)
     }

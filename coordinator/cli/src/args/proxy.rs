@@ -204,19 +204,19 @@ impl From<ProxyMode> for Mode {
 
 fn max_hold(text: &str) -> Result<Duration, String> {
     let hold = crate::text::parse_duration(text)?;
-    match (Duration::from_secs(1)..=accede_rm_agent::limits::COMMIT_WITHIN).contains(&hold) {
-        true => Ok(hold),
-        false => {
-            Err("expected between 1s and 10m; use --mode at for longer transactions".to_owned())
-        }
+    if (Duration::from_secs(1)..=accede_rm_agent::limits::COMMIT_WITHIN).contains(&hold) {
+        Ok(hold)
+    } else {
+        Err("expected between 1s and 10m; use --mode at for longer transactions".to_owned())
     }
 }
 
 fn setting_name(text: &str) -> Result<String, &'static str> {
     let is_plain = |letter: char| letter.is_ascii_alphanumeric() || "_.$".contains(letter);
-    match !text.is_empty() && text.chars().all(is_plain) {
-        true => Ok(text.to_ascii_lowercase()),
-        false => Err("expected the name of one setting, such as app.tenant"),
+    if !text.is_empty() && text.chars().all(is_plain) {
+        Ok(text.to_ascii_lowercase())
+    } else {
+        Err("expected the name of one setting, such as app.tenant")
     }
 }
 
@@ -226,9 +226,10 @@ fn host_and_port(text: &str) -> Result<String, &'static str> {
             && !host.contains('/')
             && port.parse().is_ok_and(|port: u16| port > 0)
     };
-    match text.rsplit_once(':').is_some_and(is_valid) {
-        true => Ok(text.to_owned()),
-        false => Err("expected a host and a port, such as 10.0.0.7:6544"),
+    if text.rsplit_once(':').is_some_and(is_valid) {
+        Ok(text.to_owned())
+    } else {
+        Err("expected a host and a port, such as 10.0.0.7:6544")
     }
 }
 
@@ -258,8 +259,9 @@ fn pair(text: &str) -> Option<(String, String)> {
 
 fn lock_wait(text: &str) -> Result<Duration, String> {
     let wait = crate::text::parse_duration(text)?;
-    match (1..=3600).contains(&wait.as_secs()) {
-        true => Ok(wait),
-        false => Err("expected between 1s and 1h".to_owned()),
+    if (1..=3600).contains(&wait.as_secs()) {
+        Ok(wait)
+    } else {
+        Err("expected between 1s and 1h".to_owned())
     }
 }

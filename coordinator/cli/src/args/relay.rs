@@ -57,10 +57,11 @@ fn brokers() -> String {
     let schemes: Vec<_> = Broker::schemes()
         .map(|scheme| format!("{scheme}://…"))
         .collect();
-    let built = match schemes.is_empty() {
-        true => "This build has none; build it with the feature nats, rabbitmq, kafka-tls or redis"
-            .to_owned(),
-        false => format!("This build has {}", schemes.join(", ")),
+    let built = if schemes.is_empty() {
+        "This build has none; build it with the feature nats, rabbitmq, kafka-tls or redis"
+            .to_owned()
+    } else {
+        format!("This build has {}", schemes.join(", "))
     };
     format!("A broker to send outbox messages to instead of the coordinator. {built}")
 }

@@ -79,9 +79,10 @@ fn timeout(text: &str) -> Result<Duration, String> {
         return Ok(Duration::ZERO);
     }
     let timeout = crate::text::parse_duration(text)?;
-    match (1..=MAX_DELIVERY_TIMEOUT_MS.into()).contains(&timeout.as_millis()) {
-        true => Ok(timeout),
-        false => Err("expected between 1ms and 1h".to_owned()),
+    if (1..=MAX_DELIVERY_TIMEOUT_MS.into()).contains(&timeout.as_millis()) {
+        Ok(timeout)
+    } else {
+        Err("expected between 1ms and 1h".to_owned())
     }
 }
 

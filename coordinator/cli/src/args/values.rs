@@ -46,9 +46,10 @@ impl FromStr for Names {
         }
         let names = text.split(',').flat_map(str::split_whitespace);
         let names: Vec<MemberName> = names.map(str::parse).collect::<Result<_, _>>()?;
-        match names.is_empty() {
-            true => Err("expected at least one name".to_owned()),
-            false => Ok(Self(names)),
+        if names.is_empty() {
+            Err("expected at least one name".to_owned())
+        } else {
+            Ok(Self(names))
         }
     }
 }

@@ -52,15 +52,17 @@ impl Banner<'_> {
                 "A development coordinator is listening on http://{listen}. Its data is temporary; \
                  Ctrl-C stops it."
             ),
-            match self.has_console {
-                true => format!("Its console is at http://{address}/console"),
-                false => "Its console is off; --console on serves it.".to_owned(),
+            if self.has_console {
+                format!("Its console is at http://{address}/console")
+            } else {
+                "Its console is off; --console on serves it.".to_owned()
             },
         ];
         if let [first, others @ ..] = self.urls {
-            let server = match others.iter().all(|url| url.kind == first.kind) {
-                true => first.kind.dialect().name,
-                false => "its database",
+            let server = if others.iter().all(|url| url.kind == first.kind) {
+                first.kind.dialect().name
+            } else {
+                "its database"
             };
             lines.push(format!(
                 "\nConnect your service through the proxy, instead of to {server}:"
@@ -81,9 +83,10 @@ impl Banner<'_> {
         if self.secret.is_random {
             lines.push(format!("  export WEBHOOK_SECRET={}", self.secret.text));
         }
-        lines.push(match self.urls.is_empty() {
-            true => "  accede example --help    Generate two small services that use it".to_owned(),
-            false => "  Run your migrations, and start your service. Then:".to_owned(),
+        lines.push(if self.urls.is_empty() {
+            "  accede example --help    Generate two small services that use it".to_owned()
+        } else {
+            "  Run your migrations, and start your service. Then:".to_owned()
         });
         lines.push("  accede tx list           List transactions".to_owned());
         if !self.secret.is_random {

@@ -106,9 +106,10 @@ impl Database {
 
     /// Prepares a database that a `--database` names.
     pub(super) async fn start(&self) -> Result<(), String> {
-        match self.is_named {
-            true => self.prepare(Need::CaptureUnlessEmpty).await,
-            false => Ok(()),
+        if self.is_named {
+            self.prepare(Need::CaptureUnlessEmpty).await
+        } else {
+            Ok(())
         }
     }
 
@@ -128,9 +129,10 @@ impl Database {
                     self.refresh(false).await?;
                 }
                 // Only the capture enforces `required`.
-                match event == (Event::LogsIn { requires_xid: true }) {
-                    true => self.start().await,
-                    false => Ok(()),
+                if event == (Event::LogsIn { requires_xid: true }) {
+                    self.start().await
+                } else {
+                    Ok(())
                 }
             }
             Event::NeedsAlone => {

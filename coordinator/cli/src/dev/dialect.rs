@@ -54,9 +54,10 @@ pub(super) struct Dialect {
 
 impl Kind {
     pub(super) fn of(url: &str) -> Self {
-        match crate::proxy::is_mysql(url.trim()) {
-            true => Self::MySql,
-            false => Self::Postgres,
+        if crate::proxy::is_mysql(url.trim()) {
+            Self::MySql
+        } else {
+            Self::Postgres
         }
     }
 

@@ -276,9 +276,10 @@ async fn open_or_create(url: &DatabaseUrl) -> Result<Session, Failure> {
 
 fn cannot_connect(url: &DatabaseUrl, error: &SqlError) -> Failure {
     let server = url.kind.dialect().name;
-    let advice = match error.cause == Cause::Lost {
-        true => &format!("start {server}, or correct the host and port in --database"),
-        false => "check the URL in --database",
+    let advice = if error.cause == Cause::Lost {
+        &format!("start {server}, or correct the host and port in --database")
+    } else {
+        "check the URL in --database"
     };
     Failure::failed(format!(
         "cannot connect to the database {:?} at {}: {}; {advice}",

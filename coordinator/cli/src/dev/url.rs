@@ -94,9 +94,12 @@ impl DatabaseUrl {
 
     /// The URL, with the word `PASSWORD` in place of each secret.
     pub(super) fn shown(&self) -> String {
-        let mut url = self.with_options(|name, option| match is_password(name) {
-            true => Some(format!("{name}=PASSWORD")),
-            false => Some(option.to_owned()),
+        let mut url = self.with_options(|name, option| {
+            if is_password(name) {
+                Some(format!("{name}=PASSWORD"))
+            } else {
+                Some(option.to_owned())
+            }
         });
         if url.password().is_some() {
             let _ = url.set_password(Some("PASSWORD"));

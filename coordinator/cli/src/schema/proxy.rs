@@ -170,8 +170,9 @@ fn pool(url: &str, given: &ProxyCheckOptions) -> AtPoolBuilder {
     for (table, trigger) in &given.allow_trigger {
         pool = pool.allow_trigger(table, trigger);
     }
-    match given.behind_pooler {
-        true => pool.behind_pooler(),
-        false => pool,
+    if given.behind_pooler {
+        pool.behind_pooler()
+    } else {
+        pool
     }
 }

@@ -68,9 +68,12 @@ impl MembersView {
             return instances.is_blocked().then_some("no instance can serve");
         }
         let is_blocked = !self.members.is_empty() && self.majority.is_blocked();
-        is_blocked.then(|| match self.majority.has_quorum() {
-            true => "the cluster cannot elect a leader",
-            false => "the cluster has no quorum",
+        is_blocked.then(|| {
+            if self.majority.has_quorum() {
+                "the cluster cannot elect a leader"
+            } else {
+                "the cluster has no quorum"
+            }
         })
     }
 
@@ -88,16 +91,17 @@ impl MembersView {
             let name = &member.name;
             let behind = member.behind_ms.map_or("-".to_owned(), text::duration);
             let applied = member.applied_index.to_string();
-            match member.present {
-                true => table.add_row([
+            if member.present {
+                table.add_row([
                     name,
                     &member.role,
                     &member.version,
                     &applied,
                     &behind,
                     &member.address,
-                ]),
-                false => table.add_row([name, absent]),
+                ])
+            } else {
+                table.add_row([name, absent])
             };
             problems.extend(
                 member

@@ -40,9 +40,10 @@ fn describe(role: &OtherRole) -> String {
         (true, false) => "read",
         (false, _) => "write",
     };
-    let members = match role.members.is_empty() {
-        true => String::new(),
-        false => format!(", and so can its members: {}", role.members.join(", ")),
+    let members = if role.members.is_empty() {
+        String::new()
+    } else {
+        format!(", and so can its members: {}", role.members.join(", "))
     };
     escape::line(&format!("  {} can {access}{members}", role.role)).into_owned()
 }

@@ -146,13 +146,12 @@ impl StatusView {
                 .collect::<Vec<_>>()
                 .join(", "),
         };
-        let (place, writes) = match self.is_on_store {
-            true => ("store", text::count(self.forced_writes, "commit")),
-            false => {
-                let fsyncs = text::count(self.forced_writes, "fsync");
-                let bytes = text::bytes(self.log_bytes);
-                ("data directory", format!("{bytes} written, {fsyncs}"))
-            }
+        let (place, writes) = if self.is_on_store {
+            ("store", text::count(self.forced_writes, "commit"))
+        } else {
+            let fsyncs = text::count(self.forced_writes, "fsync");
+            let bytes = text::bytes(self.log_bytes);
+            ("data directory", format!("{bytes} written, {fsyncs}"))
         };
         let mut table = output.table(&[]);
         let rows = [

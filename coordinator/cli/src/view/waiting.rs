@@ -129,9 +129,10 @@ fn why(waiting: &WaitingMessage, id: &str) -> String {
         why += " The broker accepted it once, but not when it was resent as a precaution, so \
                 subscribers may already have it.";
     }
-    match problem.is_empty() {
-        true => why,
-        false => format!("{why} The last attempt ended with: {problem}"),
+    if problem.is_empty() {
+        why
+    } else {
+        format!("{why} The last attempt ended with: {problem}")
     }
 }
 

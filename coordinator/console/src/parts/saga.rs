@@ -95,9 +95,10 @@ fn arrow(from: (usize, usize), to: (usize, usize)) -> String {
     let curve = |x, y, to| format!("L{x},{y} C{0},{y} {0},{to} {1},{to}", x + gap / 2, x + gap);
     let (x, start, end) = (from.0 + WIDTH, from.1 + HEIGHT / 2, to.1 + HEIGHT / 2);
     let between = start.min(end) + ROW / 2;
-    let route = match x + gap == to.0 {
-        true => curve(x, start, end),
-        false => curve(x, start, between) + &curve(to.0 - gap, between, end),
+    let route = if x + gap == to.0 {
+        curve(x, start, end)
+    } else {
+        curve(x, start, between) + &curve(to.0 - gap, between, end)
     };
     format!("M{x},{start} {route} m-6,-4 6,4 -6,4")
 }

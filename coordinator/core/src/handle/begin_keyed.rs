@@ -66,14 +66,15 @@ impl Context<'_> {
     }
 
     fn commit_after(&mut self, xid: Xid, request: RequestId, steps: Vec<StepPlan>) {
-        let reply = match steps.is_empty() {
-            true => self.commit(&Commit { xid }),
-            false => self.start_saga(StartSaga {
+        let reply = if steps.is_empty() {
+            self.commit(&Commit { xid })
+        } else {
+            self.start_saga(StartSaga {
                 xid,
                 request,
                 steps,
                 commit_when_done: true,
-            }),
+            })
         };
         // The saga plan was validated earlier. If that validation ever misses something, roll back,
         // so that the transaction cannot commit without its plan.

@@ -46,11 +46,12 @@ impl Context<'_> {
         }
         let now = self.now();
         let transaction = self.transaction_mut(xid);
-        let until = match transaction.plan_is_done() && !transaction.awaits_vote() {
+        let until = if transaction.plan_is_done() && !transaction.awaits_vote() {
             // A branch's `BranchDone` report travels on a different stream than the commit request
             // and may still be in flight, so wait briefly for it.
-            true => now.plus(DONE_WAIT_MS),
-            false => transaction.deadline,
+            now.plus(DONE_WAIT_MS)
+        } else {
+            transaction.deadline
         };
         transaction.commit_until = Some(until);
         self.state.deadlines.arm(until, Timer::CommitWait(xid));

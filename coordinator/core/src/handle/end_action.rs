@@ -82,11 +82,12 @@ impl Context<'_> {
     /// Refuses an agent's report about an action, which could let failed work commit.
     pub(super) fn refuse_callback_action(&self, xid: Xid, id: BranchId) -> Result<(), Rejection> {
         let transaction = self.state.transactions.get(xid);
-        match transaction.is_some_and(|t| t.branch(id).is_some_and(|b| t.is_callback_action(b))) {
-            true => Err(Rejection::BranchState(
+        if transaction.is_some_and(|t| t.branch(id).is_some_and(|b| t.is_callback_action(b))) {
+            Err(Rejection::BranchState(
                 "it is an action with a URL, whose service reports its end with Actions.End",
-            )),
-            false => Ok(()),
+            ))
+        } else {
+            Ok(())
         }
     }
 

@@ -36,9 +36,10 @@ impl Context<'_> {
         worker.floor_ms = worker.unused_from_ms().max(start_ms).max(1);
         // If the new XID range starts above `reach_ms`, the latest time at which a range should
         // end, then the clock was set back. Grant the lease anyway.
-        worker.ceiling_ms = match follows_the_clock && worker.floor_ms <= reach_ms {
-            true => reach_ms.max(worker.floor_ms + MIN_LEASE_RANGE_MS),
-            false => worker.floor_ms + LEASE_RANGE_MS,
+        worker.ceiling_ms = if follows_the_clock && worker.floor_ms <= reach_ms {
+            reach_ms.max(worker.floor_ms + MIN_LEASE_RANGE_MS)
+        } else {
+            worker.floor_ms + LEASE_RANGE_MS
         };
         Ok(id)
     }

@@ -67,9 +67,10 @@ impl Context<'_> {
                 .ticket(ticket)
                 .map(|t| digest(&t.lock_request))
                 == Some(content);
-            return match same {
-                true => Reply::Waiting(Waiter::Request(xid, request)),
-                false => Reply::Refused(Rejection::DifferentContent),
+            return if same {
+                Reply::Waiting(Waiter::Request(xid, request))
+            } else {
+                Reply::Refused(Rejection::DifferentContent)
             };
         }
         if let Err(rejection) = self.state.check_resource(&lock_request) {

@@ -126,9 +126,10 @@ pub(super) fn validate(steps: &[StepPlan]) -> Result<(), Rejection> {
     size::check("the number of saga steps", steps.len(), MAX_STEPS)?;
     for step in steps {
         size::name("a step's name", &step.name)?;
-        match step.callback {
-            true => size::check("a callback's URL", step.resource.len(), MAX_URL_BYTES)?,
-            false => size::name("an action's name", &step.resource)?,
+        if step.callback {
+            size::check("a callback's URL", step.resource.len(), MAX_URL_BYTES)?
+        } else {
+            size::name("an action's name", &step.resource)?
         }
         size::check("a step's input", step.input.len(), MAX_PAYLOAD_BYTES)?;
         let timeout = step.attempt_timeout_ms as usize;

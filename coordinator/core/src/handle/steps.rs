@@ -271,9 +271,12 @@ impl Context<'_> {
         let Some(saga) = &mut transaction.saga else {
             return;
         };
-        let answer = saga.is_awaited().then(|| match rolls_back {
-            true => decided.clone(),
-            false => Reply::SagaDone(saga.results(), Some(Decision::Commit)),
+        let answer = saga.is_awaited().then(|| {
+            if rolls_back {
+                decided.clone()
+            } else {
+                Reply::SagaDone(saga.results(), Some(Decision::Commit))
+            }
         });
         let (request, dropped) = (saga.request, saga.drop_unstarted());
         let running = transaction.branches.iter().filter(|b| b.is_running());

@@ -56,9 +56,10 @@ impl Context<'_> {
         if let Some(decision) = transaction.decision() {
             return Err(Rejection::AlreadyDecided(decision));
         }
-        match transaction.lease_ended || self.state.has_lost_a_lock(xid) {
-            true => Err(Rejection::AlreadyDecided(Decision::RollBack)),
-            false => Ok(()),
+        if transaction.lease_ended || self.state.has_lost_a_lock(xid) {
+            Err(Rejection::AlreadyDecided(Decision::RollBack))
+        } else {
+            Ok(())
         }
     }
 

@@ -54,9 +54,10 @@ impl History {
     }
 
     fn lease_by(&mut self, process: ProcessId, command: Command) -> Lease {
-        let earlier = match self.state.has_lease(process) {
-            true => &self.lost_below,
-            false => &self.unused_from,
+        let earlier = if self.state.has_lease(process) {
+            &self.lost_below
+        } else {
+            &self.unused_from
         }
         .clone();
         let reply = self.apply(command);

@@ -13,12 +13,13 @@ fn register(w: &mut World, xid: Xid, n: u32, is_owned: bool) -> Command {
         key: b"shared"[..].into(),
         mode: LockMode::Shared,
     });
-    match is_owned {
-        true => Command::RegisterOwned(Box::new(RegisterOwned {
+    if is_owned {
+        Command::RegisterOwned(Box::new(RegisterOwned {
             register,
             application: "orders".into(),
-        })),
-        false => Command::RegisterBranch(register),
+        }))
+    } else {
+        Command::RegisterBranch(register)
     }
 }
 

@@ -242,9 +242,10 @@ impl Run {
                 action,
                 known,
             } => {
-                let xid = match known {
-                    true => self.pick(of),
-                    false => self.world.next_xid(),
+                let xid = if known {
+                    self.pick(of)
+                } else {
+                    self.world.next_xid()
                 };
                 let mut registration = self.world.action(xid, mode, action);
                 registration.can_keep_open = mode == Mode::Xa && of < 4;
@@ -256,9 +257,10 @@ impl Run {
                 timeout,
                 known,
             } => {
-                let xid = match known {
-                    true => self.pick(of),
-                    false => self.world.next_xid(),
+                let xid = if known {
+                    self.pick(of)
+                } else {
+                    self.world.next_xid()
                 };
                 let plan = self.plan(xid, shape, timeout);
                 self.world.apply(Command::StartSaga(plan));

@@ -119,9 +119,10 @@ impl Why {
                 "" => "a proxy",
                 agent => agent,
             };
-            let end = match branch.commits_last {
-                true => "It commits last, once all other branches are prepared.",
-                false => "It is prepared when the commit is requested.",
+            let end = if branch.commits_last {
+                "It commits last, once all other branches are prepared."
+            } else {
+                "It is prepared when the commit is requested."
             };
             self.add_sentence(format!(
                 "Its {name} is held open by {holder}: it keeps a database session and its \
@@ -279,8 +280,9 @@ impl Why {
 
 fn full_stop(sentence: &str) -> String {
     let sentence = sentence.trim_end();
-    match sentence.ends_with(['.', '!', '?']) {
-        true => sentence.to_owned(),
-        false => format!("{sentence}."),
+    if sentence.ends_with(['.', '!', '?']) {
+        sentence.to_owned()
+    } else {
+        format!("{sentence}.")
     }
 }

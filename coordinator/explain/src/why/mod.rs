@@ -205,9 +205,10 @@ impl Why {
 
     /// Explains a delegated transaction, which only one branch's one-phase commit can decide.
     fn delegated(&mut self, summary: &TransactionSummary, detail: &TransactionDetail) {
-        let which = match detail.branches.iter().any(|branch| branch.commits_last) {
-            true => "the branch that commits last",
-            false => "its only branch",
+        let which = if detail.branches.iter().any(|branch| branch.commits_last) {
+            "the branch that commits last"
+        } else {
+            "its only branch"
         };
         self.add_sentence(format!(
             "{} is delegated: a commit was requested, and {which} was ordered to \

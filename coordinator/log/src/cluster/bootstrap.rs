@@ -126,11 +126,12 @@ impl Member {
                 other.listed.join(" ")
             ));
         }
-        match *bootstrapper == own.name {
-            true => NextStep::Bootstrap,
-            false => NextStep::Wait(format!(
+        if *bootstrapper == own.name {
+            NextStep::Bootstrap
+        } else {
+            NextStep::Wait(format!(
                 "waiting for {bootstrapper} to bootstrap the cluster"
-            )),
+            ))
         }
     }
 

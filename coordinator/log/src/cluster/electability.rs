@@ -89,9 +89,10 @@ fn assess(view: &View, reachable: &Reachable, is_lost: impl Fn(u64) -> bool) -> 
         };
         assumed.insert(node, returned);
     }
-    match elects(&assumed) {
-        true => Electability::Needs(down),
-        false => Electability::Recovery,
+    if elects(&assumed) {
+        Electability::Needs(down)
+    } else {
+        Electability::Recovery
     }
 }
 

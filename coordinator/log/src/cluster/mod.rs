@@ -189,9 +189,10 @@ impl Member {
         let (mut view, log) = (view.unwrap_or_default(), &self.0.log);
         // A quorum that still responds to probes is merely slow and will not elect another leader,
         // so the leader waits longer for its acknowledgments.
-        let quorum_timeout = match self.quorum_state().is_supported {
-            true => log.scaled(SLOW_QUORUM),
-            false => log.election_timeout,
+        let quorum_timeout = if self.quorum_state().is_supported {
+            log.scaled(SLOW_QUORUM)
+        } else {
+            log.election_timeout
         };
         if view.is_elected
             && view

@@ -117,9 +117,10 @@ impl Member {
                 // write with the next entries.
                 let has_entries = matches!(&request.body, Some(RequestBody::Append(append)) if !append.entries.is_empty());
                 let can_wait = std::mem::replace(&mut follows_entries, has_entries) && !has_entries;
-                next = match can_wait && sent.capacity() > 0 {
-                    true => timeout(DECISION_WAIT, queue.recv()).await.ok().flatten(),
-                    false => None,
+                next = if can_wait && sent.capacity() > 0 {
+                    timeout(DECISION_WAIT, queue.recv()).await.ok().flatten()
+                } else {
+                    None
                 };
                 if next.is_none() {
                     requests.flush().await?;

@@ -249,11 +249,10 @@ fn check_presence<'a>(
     } else if !hello.has_same_lineage(own) {
         Err("its data directory belongs to another cluster; start it with an empty one")
     } else if node.is_some_and(|id| id != hello.node) {
-        Err(match can_replace {
-            true => {
-                "it has lost its data; the leader will replace it with the new node of the same name"
-            }
-            false => "it has lost its data",
+        Err(if can_replace {
+            "it has lost its data; the leader will replace it with the new node of the same name"
+        } else {
+            "it has lost its data"
         })
     } else {
         Ok(hello)

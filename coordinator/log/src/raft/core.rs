@@ -162,11 +162,12 @@ pub(crate) async fn watch_leadership<S: StateMachine>(
             () = tokio::time::sleep(LOOK), if has_peers => {}
         }
         let view = member.as_ref().map_or_else(|| view(&raft), Member::view);
-        let now = match view.leads() {
-            true => Leadership::Leader { term: view.term },
-            false => Leadership::Follower {
+        let now = if view.leads() {
+            Leadership::Leader { term: view.term }
+        } else {
+            Leadership::Follower {
                 leader: view.leader,
-            },
+            }
         };
         leadership.send_if_modified(|seen| std::mem::replace(seen, now) != now);
         tokio::select! {

@@ -213,9 +213,10 @@ impl<S: StateMachine> Running<S> {
             last_log_id,
             leadership_transfer_from,
         };
-        let response = match elect.is_pre_vote {
-            true => self.raft.pre_vote(request).await,
-            false => self.raft.vote(request).await,
+        let response = if elect.is_pre_vote {
+            self.raft.pre_vote(request).await
+        } else {
+            self.raft.vote(request).await
         };
         let response = response.map_err(io::Error::other)?;
         Ok(Response {

@@ -223,9 +223,10 @@ impl Instance {
     #[must_use]
     pub fn behind(&self) -> Option<Duration> {
         let current = self.0.state.lock().current;
-        match self.leads() {
-            true => Some(Duration::ZERO),
-            false => current.map(Stopwatch::elapsed),
+        if self.leads() {
+            Some(Duration::ZERO)
+        } else {
+            current.map(Stopwatch::elapsed)
         }
     }
 

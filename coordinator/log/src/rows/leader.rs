@@ -140,10 +140,11 @@ impl<S: StateMachine> Replica<S> {
                 Ok(Progress::Found(rows)) => {
                     let entries = Vec::new();
                     #[cfg(feature = "planted-bugs")]
-                    let entries = match planted::is(Bug::AppendAgain) {
-                        true => super::replica::body::<super::format::Entries>(&sent[0])
-                            .map_or(entries, |body| body.entries),
-                        false => entries,
+                    let entries = if planted::is(Bug::AppendAgain) {
+                        super::replica::body::<super::format::Entries>(&sent[0])
+                            .map_or(entries, |body| body.entries)
+                    } else {
+                        entries
                     };
                     sent.push(sent[rows - 1].then_entries(entries));
                     found = rows;

@@ -45,9 +45,10 @@ pub async fn backup<S: StateMachine>(
             retire(&mut replica).await?;
         }
         let content = machine.lock().await.snapshot();
-        Ok(match is_final || is_retired {
-            true => backup::encode_final(cluster, instance.applied(), &content),
-            false => backup::encode(cluster, instance.applied(), &content),
+        Ok(if is_final || is_retired {
+            backup::encode_final(cluster, instance.applied(), &content)
+        } else {
+            backup::encode(cluster, instance.applied(), &content)
         })
     };
     work.await
@@ -118,9 +119,10 @@ pub async fn restore<S: StateMachine>(
             &mut database,
             &first,
             "accede restore",
-            match backup.is_final() {
-                true => "a final backup was restored; nothing is lost unless it was used before",
-                false => "a backup was restored",
+            if backup.is_final() {
+                "a final backup was restored; nothing is lost unless it was used before"
+            } else {
+                "a backup was restored"
             },
         )
         .await
@@ -168,11 +170,12 @@ async fn mark_loss(
     let append = database.with(&row, |db, row| {
         db.append(last.link(), row, Append::OnAnyServer)
     });
-    match append.await? {
-        true => Ok(()),
-        false => Err(unfit(
+    if append.await? {
+        Ok(())
+    } else {
+        Err(unfit(
             "another process has continued the log; see `accede cluster status`",
-        )),
+        ))
     }
 }
 

@@ -44,9 +44,10 @@ impl Instance {
         &self,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> T {
-        match self.0.log.writes_inline {
-            true => work(),
-            false => run_blocking(work).await,
+        if self.0.log.writes_inline {
+            work()
+        } else {
+            run_blocking(work).await
         }
     }
 

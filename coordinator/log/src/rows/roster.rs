@@ -155,9 +155,10 @@ impl Instance {
     #[must_use]
     pub fn trouble_and_status(&self) -> (Option<Trouble>, Vec<MemberStatus>) {
         let trouble = self.trouble();
-        let leader = match self.leads() {
-            true => Some(self.0.own.id),
-            false => self.other_leader(&self.state()).map(|lead| lead.id),
+        let leader = if self.leads() {
+            Some(self.0.own.id)
+        } else {
+            self.other_leader(&self.state()).map(|lead| lead.id)
         };
         let others = self.others().into_iter().filter_map(|(id, seen)| {
             let is_present = self.is_present(&seen) || leader == Some(id);
@@ -180,9 +181,10 @@ impl Instance {
             None
         };
         MemberStatus {
-            role: match leader == Some(report.instance.id) {
-                true => Role::Leader,
-                false => Role::Follower,
+            role: if leader == Some(report.instance.id) {
+                Role::Leader
+            } else {
+                Role::Follower
             },
             name: report.instance.name,
             is_present,
@@ -190,9 +192,10 @@ impl Instance {
             version: report.version,
             applied: report.applied,
             behind: report.behind_ms.map(Duration::from_millis),
-            problem: match is_present {
-                true => report.problem.or(difference.map(str::to_owned)),
-                false => Some("it has stopped reporting to the database".to_owned()),
+            problem: if is_present {
+                report.problem.or(difference.map(str::to_owned))
+            } else {
+                Some("it has stopped reporting to the database".to_owned())
             },
             is_needed: false,
         }

@@ -59,11 +59,10 @@ pub(super) async fn load(database: &mut Connection, level: u32) -> Result<Base, 
         let last = database.run(|db| db.last()).await?;
         // The leader may have replaced the snapshots while they were read.
         if std::mem::replace(&mut all, list(database).await?) == all {
-            return Err(match last.is_some_and(|row| row.kind == Kind::RESTORED) {
-                true => Trouble::Restoring,
-                false => {
-                    Trouble::damaged("accede_log_snapshot has no snapshot that fits accede_log")
-                }
+            return Err(if last.is_some_and(|row| row.kind == Kind::RESTORED) {
+                Trouble::Restoring
+            } else {
+                Trouble::damaged("accede_log_snapshot has no snapshot that fits accede_log")
             });
         }
     }
@@ -116,14 +115,15 @@ pub(super) async fn write(
         digest,
     };
     let all = list(database).await?;
-    match all
+    if all
         .iter()
         .any(|one| one.id == id && complete(one).is_some())
     {
-        true => Ok(()),
-        false => Err(StoreError::outage(
+        Ok(())
+    } else {
+        Err(StoreError::outage(
             "it has not kept all parts of the snapshot",
-        )),
+        ))
     }
 }
 

@@ -100,9 +100,10 @@ impl Tail {
         self.has_diverged = found.is_some_and(|row| {
             (row.idx..=row.last_index()).contains(&last.idx) && row.link() != last.link()
         });
-        match self.has_diverged {
-            true => Err(Trouble::Diverged),
-            false => Ok(Next::Rows(Vec::new(), false)),
+        if self.has_diverged {
+            Err(Trouble::Diverged)
+        } else {
+            Ok(Next::Rows(Vec::new(), false))
         }
     }
 

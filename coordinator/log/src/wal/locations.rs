@@ -116,9 +116,10 @@ impl Extent {
             offset = found.next;
         }
         let expected = self.indexes.clone().map(|index| (self.term, index));
-        match expected.eq(entries.iter().map(|entry| (entry.term, entry.index))) {
-            true => Ok(entries),
-            false => Err(self.damaged(start, "found different records than expected")),
+        if expected.eq(entries.iter().map(|entry| (entry.term, entry.index))) {
+            Ok(entries)
+        } else {
+            Err(self.damaged(start, "found different records than expected"))
         }
     }
 

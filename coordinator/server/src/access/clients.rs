@@ -89,9 +89,10 @@ impl Client {
                 ));
             }
         }
-        match client.rights.is_empty() {
-            true => Err("a role must follow the name: decide, serve, view or operate".to_owned()),
-            false => Ok(client),
+        if client.rights.is_empty() {
+            Err("a role must follow the name: decide, serve, view or operate".to_owned())
+        } else {
+            Ok(client)
         }
     }
 
@@ -150,9 +151,10 @@ impl Clients {
         }
         // An editor may briefly leave the clients file empty while saving, which must not lock out
         // all clients.
-        match clients.is_empty() {
-            true => Err("it lists no clients; add a line such as: admin operate".to_owned()),
-            false => Ok(Self(clients)),
+        if clients.is_empty() {
+            Err("it lists no clients; add a line such as: admin operate".to_owned())
+        } else {
+            Ok(Self(clients))
         }
     }
 

@@ -104,10 +104,11 @@ async fn open(
     let session = Arc::new(session);
     let names: Vec<&str> = resources.iter().map(|resource| &**resource).collect();
     tracing::info!(name, agent = agent.0, resources = ?names, "an agent attached");
-    let served = match context.queue.is_rewound() {
+    let served = if context.queue.is_rewound() {
         // The lost entries may have decided otherwise.
-        true => &[],
-        false => &resources[..],
+        &[]
+    } else {
+        &resources[..]
     };
     context
         .orders

@@ -78,9 +78,10 @@ fn on_wire(member: MemberStatus) -> ClusterMember {
         version: member.version,
         applied_index: member.applied,
         behind_ms: member.behind.map(millis),
-        problem: match member.is_needed {
-            true => Some(accede_explain::members::needed(member.problem.as_deref())),
-            false => member.problem,
+        problem: if member.is_needed {
+            Some(accede_explain::members::needed(member.problem.as_deref()))
+        } else {
+            member.problem
         },
     }
 }

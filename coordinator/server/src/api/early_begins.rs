@@ -51,9 +51,10 @@ impl EarlyBegins {
                     calls.note_begin(xid);
                 });
             }
-            Ok(match is_admitted {
-                true => Job::Deferred(Command::Begin(begin), to),
-                false => Job::Command(Command::Begin(begin), to),
+            Ok(if is_admitted {
+                Job::Deferred(Command::Begin(begin), to)
+            } else {
+                Job::Command(Command::Begin(begin), to)
             })
         };
         let (xid, answer) = self.worker.submit(client, job).await?;

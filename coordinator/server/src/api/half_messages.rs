@@ -97,9 +97,10 @@ impl HalfMessages for HalfMessagesService {
             message_id: Bytes::copy_from_slice(id.as_bytes()),
             topic: new.topic,
             key: new.key,
-            headers: match headers.is_empty() {
-                true => String::new(),
-                false => serde_json::json!(headers).to_string(),
+            headers: if headers.is_empty() {
+                String::new()
+            } else {
+                serde_json::json!(headers).to_string()
             },
             body: match new.content {
                 Some(Content::Body(bytes)) => bytes,

@@ -61,9 +61,10 @@ pub(crate) fn startup_routes(peers: &Peers, listen: IpAddr) -> Router {
             .waits_for()
             .unwrap_or("it is opening its log".to_owned());
         let text = format!("{} is starting: {reason}", peers.name());
-        match guard::is_grpc(&headers) {
-            true => refusal::status(&refusal::new(Code::NotLeader, text)).into_http(),
-            false => respond(Some(text)).into_response(),
+        if guard::is_grpc(&headers) {
+            refusal::status(&refusal::new(Code::NotLeader, text)).into_http()
+        } else {
+            respond(Some(text)).into_response()
         }
     };
     let mut routes = Router::new().route("/healthz", get(async || respond(None)));
@@ -200,9 +201,10 @@ async fn check_store(context: Arc<ServerContext>, mut probe: Probe) {
 }
 
 async fn report(reporter: &HealthReporter, is_serving: bool) {
-    let status = match is_serving {
-        true => ServingStatus::Serving,
-        false => ServingStatus::NotServing,
+    let status = if is_serving {
+        ServingStatus::Serving
+    } else {
+        ServingStatus::NotServing
     };
     for service in SERVICES {
         reporter.set_service_status(service, status).await;

@@ -95,9 +95,10 @@ impl Transactions for TransactionsService {
         let client = describe_client(&request);
         let is_early = self.early_begins.serves(&request);
         let (headers, _, begin) = request.into_parts();
-        let xid = match is_early {
-            true => self.early_begins.begin(&client, begin).await,
-            false => self.local_worker.begin(&client, begin).await,
+        let xid = if is_early {
+            self.early_begins.begin(&client, begin).await
+        } else {
+            self.local_worker.begin(&client, begin).await
         };
         let xid = xid.map_err(refused)?.get();
         let caller = headers

@@ -23,19 +23,19 @@ pub(super) async fn bind(
     clients: SocketAddr,
 ) -> Result<(MemberName, Option<Arc<TcpListener>>), Error> {
     let given = config.member_name()?;
-    let (listener, bound) = match config.has_peers() {
-        true => {
-            let (listener, bound) = bind_peer_port(config, given.as_ref()).await?;
-            (Some(listener), bound)
-        }
-        false => (None, clients),
+    let (listener, bound) = if config.has_peers() {
+        let (listener, bound) = bind_peer_port(config, given.as_ref()).await?;
+        (Some(listener), bound)
+    } else {
+        (None, clients)
     };
     if let Some(name) = given {
         return Ok((name, listener));
     }
-    let ip = match bound.ip().is_unspecified() {
-        true => own_address(database, bound.ip()).await,
-        false => bound.ip(),
+    let ip = if bound.ip().is_unspecified() {
+        own_address(database, bound.ip()).await
+    } else {
+        bound.ip()
     };
     let name = SocketAddr::new(ip, bound.port()).to_string();
     let unusable = |why| setting("name", &name, why);

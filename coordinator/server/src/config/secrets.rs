@@ -70,9 +70,10 @@ impl ServerConfig {
 /// Undoes what platforms do to a value of several lines. Errors never quote the value.
 fn content(variable: &str, text: &str) -> Result<String, &'static str> {
     let text = bare(text.trim_start_matches('\u{feff}'));
-    let text = match text.contains('\n') {
-        true => text.to_owned(),
-        false => text.replace("\\r\\n", "\n").replace("\\n", "\n"),
+    let text = if text.contains('\n') {
+        text.to_owned()
+    } else {
+        text.replace("\\r\\n", "\n").replace("\\n", "\n")
     };
     let is_pem = variable.ends_with("_PEM");
     if text.trim().is_empty() {

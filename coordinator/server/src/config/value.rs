@@ -93,12 +93,13 @@ impl Kind {
                 // Refuse an item that looks like part of a URL's credentials. A password that
                 // contains a separator is split across items, and later error messages would quote
                 // the pieces.
-                match items
+                if items
                     .iter()
                     .any(|item| item.contains('@') && !item.contains("://"))
                 {
-                    true => Err("must not contain a user name or password".to_owned()),
-                    false => Ok(items.join(" ")),
+                    Err("must not contain a user name or password".to_owned())
+                } else {
+                    Ok(items.join(" "))
                 }
             }
             Self::Number { min, max } => {

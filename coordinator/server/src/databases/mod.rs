@@ -188,9 +188,10 @@ impl Databases {
         };
         let address = &report.address;
         // A move leaves the instance open, until the first agent has reported one.
-        let is_accepted = match known.instance.is_empty() {
-            true => known.addresses.contains(address),
-            false => known.instance == report.rival_instance,
+        let is_accepted = if known.instance.is_empty() {
+            known.addresses.contains(address)
+        } else {
+            known.instance == report.rival_instance
         };
         if is_accepted {
             self.current().lockouts.remove(&database);

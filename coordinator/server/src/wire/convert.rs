@@ -67,9 +67,10 @@ pub(crate) fn process(number: u64) -> Checked<ProcessId> {
 
 /// Refuses a size or count that exceeds its limit.
 pub(crate) fn at_most(what: &str, found: usize, limit: usize) -> Checked<()> {
-    match found <= limit {
-        true => Ok(()),
-        false => Err(refusal::too_large(what, found, limit).into()),
+    if found <= limit {
+        Ok(())
+    } else {
+        Err(refusal::too_large(what, found, limit).into())
     }
 }
 

@@ -105,9 +105,12 @@ pub(crate) fn of_rejection(
 ) -> Refusal {
     let it = xid.map_or_else(
         || "the request".to_owned(),
-        |xid| match xid.is_outside() {
-            true => xid.to_string(),
-            false => format!("transaction {xid}"),
+        |xid| {
+            if xid.is_outside() {
+                xid.to_string()
+            } else {
+                format!("transaction {xid}")
+            }
         },
     );
     let resource = resource.unwrap_or("the resource");
@@ -219,12 +222,13 @@ pub(crate) fn of_rejection(
         ),
         Rejection::ResourceNeeded { by } => (
             Code::ResourceMismatch,
-            match by.is_outside() {
-                true => format!("{resource:?} is needed by {by}; retry after that has ended"),
-                false => format!(
+            if by.is_outside() {
+                format!("{resource:?} is needed by {by}; retry after that has ended")
+            } else {
+                format!(
                     "{resource:?} is needed by transaction {by}; `accede tx why {by}` \
-                     explains what it is waiting for"
-                ),
+                 explains what it is waiting for"
+                )
             },
         ),
         Rejection::TooManyBranches { limit } => (
@@ -267,9 +271,10 @@ pub(crate) fn of_rejection(
             ),
         ),
         Rejection::LockWaitTimedOut { holder } => {
-            let who = match holder.is_outside() {
-                true => "awaited by an earlier local transaction".to_owned(),
-                false => format!("locked by transaction {holder}"),
+            let who = if holder.is_outside() {
+                "awaited by an earlier local transaction".to_owned()
+            } else {
+                format!("locked by transaction {holder}")
             };
             let text = format!(
                 "{it}: a row is {who} and did not become free within the wait limit; roll \

@@ -142,11 +142,10 @@ async fn append_during_a_trim_inserts_nothing(db: &Db) {
             }
         }
     });
-    let waiting = match db.is_postgres() {
-        true => "pg_stat_activity WHERE datname = current_database() AND wait_event_type = 'Lock'",
-        false => {
-            "information_schema.processlist WHERE db = database() AND info LIKE 'INSERT%' AND time >= 1"
-        }
+    let waiting = if db.is_postgres() {
+        "pg_stat_activity WHERE datname = current_database() AND wait_event_type = 'Lock'"
+    } else {
+        "information_schema.processlist WHERE db = database() AND info LIKE 'INSERT%' AND time >= 1"
     };
     let query = format!("SELECT count(*) FROM {waiting}");
     tokio::select! {
@@ -160,9 +159,10 @@ async fn append_during_a_trim_inserts_nothing(db: &Db) {
 
 async fn append_fails_while_the_table_has_no_primary_key(db: &Db) {
     let mut tables = db.log(1).await;
-    db.run(match db.is_postgres() {
-        true => "ALTER TABLE accede_log DROP CONSTRAINT accede_log_pkey",
-        false => "ALTER TABLE accede_log DROP PRIMARY KEY",
+    db.run(if db.is_postgres() {
+        "ALTER TABLE accede_log DROP CONSTRAINT accede_log_pkey"
+    } else {
+        "ALTER TABLE accede_log DROP PRIMARY KEY"
     })
     .await;
     assert_outage(append(&mut *tables, 1).await, "no primary key");
@@ -173,9 +173,10 @@ async fn statements_behind_a_lock_time_out_on_the_server(db: &Db) {
     let (mut writer, mut reader) = (db.log(0).await, db.connect().await);
     let mut holder = db.admin().await;
     holder
-        .run(match db.is_postgres() {
-            true => "BEGIN; LOCK TABLE accede_log",
-            false => "LOCK TABLES accede_log WRITE",
+        .run(if db.is_postgres() {
+            "BEGIN; LOCK TABLE accede_log"
+        } else {
+            "LOCK TABLES accede_log WRITE"
         })
         .await;
     let (written, read) = tokio::join!(append(&mut *writer, 1), reader.last());

@@ -72,18 +72,17 @@ impl Db {
     /// user's name for GRANT.
     pub(crate) async fn with_user(&self) -> (Self, String) {
         let name = self.name().chars().take(32).collect::<String>();
-        let (admin, user, create) = match self.is_postgres() {
-            true => (
+        let (admin, user, create) = if self.is_postgres() {
+            (
                 "postgres@",
                 name.clone(),
                 format!("CREATE ROLE {name} LOGIN"),
-            ),
-            false => {
-                let user = format!("'{name}'@'127.0.0.1'");
-                // Any right lets a user connect to a database.
-                let create = format!("CREATE USER {user}; GRANT SHOW VIEW ON * TO {user}");
-                ("root@", user, create)
-            }
+            )
+        } else {
+            let user = format!("'{name}'@'127.0.0.1'");
+            // Any right lets a user connect to a database.
+            let create = format!("CREATE USER {user}; GRANT SHOW VIEW ON * TO {user}");
+            ("root@", user, create)
         };
         self.run(&create).await;
         let url = self.url.replacen(admin, &format!("{name}@"), 1);
@@ -115,9 +114,10 @@ impl Db {
     }
 
     pub(crate) async fn admin(&self) -> Admin {
-        match self.is_postgres() {
-            true => Admin::Postgres(PgConnection::connect(&self.direct).await.unwrap()),
-            false => Admin::MySql(MySqlConnection::connect(&self.direct).await.unwrap()),
+        if self.is_postgres() {
+            Admin::Postgres(PgConnection::connect(&self.direct).await.unwrap())
+        } else {
+            Admin::MySql(MySqlConnection::connect(&self.direct).await.unwrap())
         }
     }
 

@@ -24,14 +24,15 @@ on!([postgres, mariadb] {
 
 /// Creates the tables and inserts rows without the code under test.
 async fn load<'a>(db: &Db, lines: impl IntoIterator<Item = &'a str>) {
-    let (schema, unhex, server) = match db.is_postgres() {
-        true => (
+    let (schema, unhex, server) = if db.is_postgres() {
+        (
             include_str!("../golden/v1/postgres.sql"),
             ("decode('", "', 'hex')"),
             "(SELECT concat(system_identifier, '/00000001/', pg_relation_filepath('accede_log')) \
-              FROM pg_control_system())",
-        ),
-        false => (
+          FROM pg_control_system())",
+        )
+    } else {
+        (
             include_str!("../golden/v1/mysql.sql"),
             ("x'", "'"),
             if is_mysql() {
@@ -39,7 +40,7 @@ async fn load<'a>(db: &Db, lines: impl IntoIterator<Item = &'a str>) {
             } else {
                 "@@server_id"
             },
-        ),
+        )
     };
     let mut admin = db.admin().await;
     admin

@@ -73,12 +73,13 @@ async fn unsafe_settings_are_refused(db: &Db) {
 
 async fn unusual_defaults_change_nothing(db: &Db) {
     let (db, user) = db.with_user().await;
-    let (mode, own) = match is_mysql() {
-        true => ("ANSI", "sql_require_primary_key = 1"),
-        false => (
+    let (mode, own) = if is_mysql() {
+        ("ANSI", "sql_require_primary_key = 1")
+    } else {
+        (
             "ORACLE,EMPTY_STRING_IS_NULL",
             "innodb_force_primary_key = 1",
-        ),
+        )
     };
     // `init_connect` does not apply to the administrator, whose statements thus keep working.
     db.run(&format!(

@@ -33,9 +33,10 @@ fn remedy(error: &str) -> &str {
 /// On PostgreSQL, the tables are then in the role's own schema.
 async fn user_without_the_right_to_create_is_told_a_statement_that_helps(db: &Db) {
     let (db, user) = db.with_user().await;
-    db.run(&match db.is_postgres() {
-        true => "REVOKE CREATE ON SCHEMA public FROM PUBLIC".to_owned(),
-        false => format!("GRANT SELECT, INSERT, UPDATE, DELETE ON * TO {user}"),
+    db.run(&if db.is_postgres() {
+        "REVOKE CREATE ON SCHEMA public FROM PUBLIC".to_owned()
+    } else {
+        format!("GRANT SELECT, INSERT, UPDATE, DELETE ON * TO {user}")
     })
     .await;
     let created = db.connect().await.create(b"header", &row(0)).await;
@@ -73,8 +74,8 @@ async fn published_schema_works_with_the_grants_that_check_names(db: &Db) {
 }
 
 async fn unfit_table_is_refused(db: &Db) {
-    let changes = match db.is_postgres() {
-        true => [
+    let changes = if db.is_postgres() {
+        [
             ("accede_log SET UNLOGGED", "SET LOGGED"),
             (
                 "accede_log DROP CONSTRAINT accede_log_pkey",
@@ -84,15 +85,16 @@ async fn unfit_table_is_refused(db: &Db) {
                 "accede_log_snapshot SET UNLOGGED",
                 "accede_log_snapshot SET LOGGED",
             ),
-        ],
-        false => [
+        ]
+    } else {
+        [
             ("accede_log ENGINE = MyISAM", "ENGINE = InnoDB"),
             (
                 "accede_log DROP PRIMARY KEY, ADD PRIMARY KEY (idx, chain)",
                 "primary key (idx)",
             ),
             ("accede_log_snapshot MODIFY body blob NOT NULL", "longblob"),
-        ],
+        ]
     };
     for (change, words) in changes
         .iter()

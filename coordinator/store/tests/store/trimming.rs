@@ -64,9 +64,10 @@ async fn tables_stay_small_and_a_long_transaction_only_delays_reusing_their_spac
     until(is_small).await.unwrap();
 
     let mut long = db.admin().await;
-    long.run(match db.is_postgres() {
-        true => "BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT 1",
-        false => "START TRANSACTION WITH CONSISTENT SNAPSHOT",
+    long.run(if db.is_postgres() {
+        "BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT 1"
+    } else {
+        "START TRANSACTION WITH CONSISTENT SNAPSHOT"
     })
     .await;
     let state = write_rounds(db, &log).await;

@@ -24,13 +24,14 @@ pub(crate) enum Front {
 
 impl Front {
     pub(crate) fn new(url: String, speaks_json: bool) -> Result<Self> {
-        Ok(match speaks_json {
-            true => Self::Json(http().timeout(ORDER_LIMIT).build()?, url + "/place"),
-            false => Self::Grpc(FrontClient::new(
+        Ok(if speaks_json {
+            Self::Json(http().timeout(ORDER_LIMIT).build()?, url + "/place")
+        } else {
+            Self::Grpc(FrontClient::new(
                 Endpoint::from_shared(url)?
                     .timeout(ORDER_LIMIT)
                     .connect_lazy(),
-            )),
+            ))
         })
     }
 

@@ -135,9 +135,10 @@ impl Plan {
             return url.to_owned();
         }
         let name = url.rsplit('/').next().unwrap_or_default();
-        match self.kind == DatabaseKind::Postgres {
-            true => format!("postgres://postgres@{proxy}/{name}"),
-            false => format!("mysql://root@{proxy}/{name}"),
+        if self.kind == DatabaseKind::Postgres {
+            format!("postgres://postgres@{proxy}/{name}")
+        } else {
+            format!("mysql://root@{proxy}/{name}")
         }
     }
 

@@ -256,9 +256,10 @@ impl Shop {
 
     /// The processes that run phase two in the databases.
     pub(crate) fn agents(&self) -> [Part; 3] {
-        match self.plan.has_proxies() {
-            true => Part::PROXIES,
-            false => Part::SERVICES,
+        if self.plan.has_proxies() {
+            Part::PROXIES
+        } else {
+            Part::SERVICES
         }
     }
 

@@ -245,9 +245,10 @@ async fn main() -> anyhow::Result<()> {
     let reporting = tokio::spawn(report_health(reporter, accede.client().clone()));
     tracing::info!(%listen, "serving");
     let (mut server, front) = (Server::builder(), FrontServer::new(shop));
-    let routes = match behind_gateway {
-        true => server.add_service(IncomingXid::new(front)),
-        false => server.add_service(front),
+    let routes = if behind_gateway {
+        server.add_service(IncomingXid::new(front))
+    } else {
+        server.add_service(front)
     };
     routes
         .add_service(health)

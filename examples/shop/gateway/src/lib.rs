@@ -7,8 +7,9 @@ pub mod routes;
 /// Returns the body of a refusal. It is empty for gRPC clients, which use the status and would
 /// treat text as a malformed message.
 fn reason(request: &axum::extract::Request, text: &'static str) -> &'static str {
-    match accede::propagate::is_grpc(request.headers()) {
-        true => "",
-        false => text,
+    if accede::propagate::is_grpc(request.headers()) {
+        ""
+    } else {
+        text
     }
 }

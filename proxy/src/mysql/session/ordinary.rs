@@ -111,10 +111,11 @@ impl Session<'_> {
             return Ok(false);
         }
         let mut ordinary = Ordinary::new(self.work(sql, None).await?, true);
-        let meets = match skips {
+        let meets = if skips {
             // If it were relayed, it would wait for a branch that commits while it runs.
-            true => lend!(self, loan => loan.may_meet_undecided(&mut ordinary)),
-            false => lend!(self, loan => loan.meets_undecided(&mut ordinary)),
+            lend!(self, loan => loan.may_meet_undecided(&mut ordinary))
+        } else {
+            lend!(self, loan => loan.meets_undecided(&mut ordinary))
         };
         let is_open = self.is_open().await?;
         self.settle(meets, is_open).await

@@ -11,6 +11,7 @@ use super::{
     statement::{self, Request},
 };
 use crate::mysql::{
+    Served,
     classify::{Kind, first_word},
     failure::Failure,
 };
@@ -38,6 +39,10 @@ impl Session<'_> {
         // A copy, so that the text does not keep the connection's whole buffer alive.
         let sql = Bytes::copy_from_slice(&request[1..]);
         self.announce(&sql).await?;
+        // The statement may use Accede's tables, which `accede dev` creates for the first branch.
+        if matches!(self.shared.served, Served::Many(_)) && self.scope.xid().is_some() {
+            self.lend().await?;
+        }
         // The server knows no `accede.xid`, but the client needs a statement's id.
         match statement::own_kind(&sql) {
             Some(Kind::SetScope(scope)) => request = scope.map(|_| Bytes::from("\x16DO 0"))?,
@@ -130,11 +135,14 @@ impl Session<'_> {
         let Ok((id, statement)) = self.statement_of(first) else {
             return Ok(());
         };
-        let whole = whole.map(|whole| match whole[1..5] == id.to_le_bytes() {
-            true => whole,
-            false => [&whole[..1], &id.to_le_bytes(), &whole[5..]]
-                .concat()
-                .into(),
+        let whole = whole.map(|whole| {
+            if whole[1..5] == id.to_le_bytes() {
+                whole
+            } else {
+                [&whole[..1], &id.to_le_bytes(), &whole[5..]]
+                    .concat()
+                    .into()
+            }
         });
         match whole {
             Some(whole) if is_plain => {

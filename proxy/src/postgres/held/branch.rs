@@ -107,9 +107,10 @@ impl Task<'_> {
         };
         let expire = async {
             sleep_until((deadline + TIMEOUT_GRACE).min(own_limit).into()).await;
-            let limit = match deadline <= own_limit {
-                true => "its timeout".to_owned(),
-                false => format!("the proxy's --max-hold of {max_hold:?}"),
+            let limit = if deadline <= own_limit {
+                "its timeout".to_owned()
+            } else {
+                format!("the proxy's --max-hold of {max_hold:?}")
             };
             holding.doom(
                 &format!("the global transaction has exceeded {limit}, so it rolls back"),
@@ -126,15 +127,16 @@ impl Task<'_> {
         let result = match order {
             Some(order @ (Order::Prepare | Order::CommitOnePhase)) => self.end(branch, order).await,
             Some(Order::RollBack { is_deadlock }) => {
-                let (code, why) = match is_deadlock {
-                    true => (
+                let (code, why) = if is_deadlock {
+                    (
                         codes::DEADLOCK_DETECTED,
                         "deadlock detected across databases; retry the global transaction",
-                    ),
-                    false => (
+                    )
+                } else {
+                    (
                         codes::TRANSACTION_ROLLBACK,
                         "the global transaction has rolled back",
-                    ),
+                    )
                 };
                 let error = ErrorResponse::new(code, why);
                 holding.advance(Stage::Failed {

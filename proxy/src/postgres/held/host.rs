@@ -201,9 +201,10 @@ async fn transfer(client: &mut Pipe<Link>, server: &mut Pipe<Link>, wait: Wait) 
         let has_written = link::write(server, context) | link::write(client, context);
         let has_read = (wait.reads_server && link::read(server, context))
             | (wait.reads_client && link::read(client, context));
-        match has_read || has_written && !(wait.reads_server && wait.reads_client) {
-            true => Poll::Ready(()),
-            false => Poll::Pending,
+        if has_read || has_written && !(wait.reads_server && wait.reads_client) {
+            Poll::Ready(())
+        } else {
+            Poll::Pending
         }
     })
     .await;

@@ -38,9 +38,10 @@ impl<'a> Pipes<'a> {
             let io = &mut session.io;
             let from_server = wants_server && self.server.read(context, &mut io.from_server);
             let from_client = wants_client && self.client.read(context, &mut io.from_client);
-            match from_server || from_client {
-                true => Poll::Ready(()),
-                false => Poll::Pending,
+            if from_server || from_client {
+                Poll::Ready(())
+            } else {
+                Poll::Pending
             }
         })
         .await;

@@ -112,20 +112,22 @@ impl Correction {
         packets.extend((!self.deprecates_eof).then(|| eof(flags, 0)));
         for (number, (_, row)) in of(Part::Row).enumerate() {
             if !self.skipped_rows.contains(&number) {
-                packets.push(match self.is_binary {
-                    true => cut_binary(row, &columns, kept)?,
-                    false => cut_text(row, kept)?,
+                packets.push(if self.is_binary {
+                    cut_binary(row, &columns, kept)?
+                } else {
+                    cut_text(row, kept)?
                 });
             }
         }
-        packets.push(match self.deprecates_eof {
-            true => [
+        packets.push(if self.deprecates_eof {
+            [
                 [0xfe, 0, 0].as_slice(),
                 &flags.to_le_bytes(),
                 &self.warnings.to_le_bytes(),
             ]
-            .concat(),
-            false => eof(flags, self.warnings),
+            .concat()
+        } else {
+            eof(flags, self.warnings)
         });
         Ok(packets)
     }

@@ -68,9 +68,10 @@ impl Prepared {
     /// How much memory the long data takes.
     #[must_use]
     pub fn held_bytes(&self) -> usize {
-        match self.long_data.is_empty() {
-            true => 0,
-            false => self.long_bytes,
+        if self.long_data.is_empty() {
+            0
+        } else {
+            self.long_bytes
         }
     }
 

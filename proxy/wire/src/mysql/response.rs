@@ -221,9 +221,10 @@ impl Response {
             (Next::Columns(0) | Next::Definitions(0, _), ..) if !is_eof => return Err(Malformed),
             (Next::Columns(0), shape, _) => {
                 let flags = Fields(&packet[status_offset(packet, false)?..]).u16()?;
-                match shape == Shape::Cursor && flags & status::CURSOR_EXISTS != 0 {
-                    true => (Part::End, self.end_result(packet)?),
-                    false => (Part::Other, Next::Rows),
+                if shape == Shape::Cursor && flags & status::CURSOR_EXISTS != 0 {
+                    (Part::End, self.end_result(packet)?)
+                } else {
+                    (Part::Other, Next::Rows)
                 }
             }
             (Next::Definitions(0, columns), ..) => (Part::Other, definitions(columns, 0)),
@@ -246,14 +247,16 @@ impl Response {
         let mut fields = Fields(&packet[status_offset(packet, self.deprecates_eof)?..]);
         let flags = fields.u16()?;
         self.status = Some(flags);
-        self.warnings = match packet[0] == 0xfe && !self.deprecates_eof {
-            true => Fields(&packet[1..]).u16()?,
-            false => fields.u16()?,
+        self.warnings = if packet[0] == 0xfe && !self.deprecates_eof {
+            Fields(&packet[1..]).u16()?
+        } else {
+            fields.u16()?
         };
         let has_results = matches!(self.shape, Shape::Results | Shape::Cursor);
-        Ok(match has_results && flags & status::MORE_RESULTS != 0 {
-            true => Next::First,
-            false => Next::Nothing,
+        Ok(if has_results && flags & status::MORE_RESULTS != 0 {
+            Next::First
+        } else {
+            Next::Nothing
         })
     }
 }

@@ -101,9 +101,10 @@ impl Reader<'_> {
     /// The `name` or `database.name` at `index`, and the index after it.
     pub(super) fn qualified_at(&self, index: usize) -> Option<(TableName, usize)> {
         let first = self.name_at(index)?;
-        let (schema, name, next) = match self.symbol_at(index + 1, '.') {
-            true => (Some(first), self.name_at(index + 2)?, index + 3),
-            false => (None, first, index + 1),
+        let (schema, name, next) = if self.symbol_at(index + 1, '.') {
+            (Some(first), self.name_at(index + 2)?, index + 3)
+        } else {
+            (None, first, index + 1)
         };
         Some((TableName { schema, name }, next))
     }

@@ -70,9 +70,10 @@ struct Index {
 
 impl Rows {
     pub(crate) fn of(sql: &str, syntax: Syntax, is_upsert: bool) -> Option<Self> {
-        let which = match is_upsert {
-            true => RowSelection::Written,
-            false => RowSelection::Searched,
+        let which = if is_upsert {
+            RowSelection::Written
+        } else {
+            RowSelection::Searched
         };
         let named = nesting::read_again(sql, || {
             let statement = match syntax {
@@ -134,9 +135,12 @@ fn indexes(table: &Table) -> Vec<Index> {
         is_plain: table.key_lock.is_empty() || table.key_lock == table.key,
     };
     let unique = table.unique.iter().map(|index| {
-        let sources = |&position: &usize| match position < table.columns.len() {
-            true => Vec::from_iter(base(table, position)),
-            false => index.depends_on.clone(),
+        let sources = |&position: &usize| {
+            if position < table.columns.len() {
+                Vec::from_iter(base(table, position))
+            } else {
+                index.depends_on.clone()
+            }
         };
         let columns = Vec::from_iter(index.columns.iter().flat_map(sources));
         Index {

@@ -40,9 +40,10 @@ impl Body {
         let mut body = Self::default().with_code(text);
         for set in &body.sets {
             let is_for_session = matches!(&set.is_local, Argument::Constant(value) if ["false", "f", "off"].contains(&&**value));
-            let names = match is_for_session {
-                true => &mut body.effects.session_settings,
-                false => &mut body.effects.local_settings,
+            let names = if is_for_session {
+                &mut body.effects.session_settings
+            } else {
+                &mut body.effects.local_settings
             };
             if let Argument::Constant(name) = &set.name {
                 names.insert(name.clone());

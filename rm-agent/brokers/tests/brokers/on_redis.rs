@@ -117,9 +117,12 @@ async fn entries_of_other_producers_are_handled_or_parked() -> Result<()> {
 #[tokio::test]
 async fn stream_that_became_another_type_stops_no_other() -> Result<()> {
     let (_server, shop, url) = start().await?;
-    shop.check_refused_resend(async |is_allowed| match is_allowed {
-        true => run_command(&url, "DEL old.a").await,
-        false => run_command(&url, "SET old.a 1").await,
+    shop.check_refused_resend(async |is_allowed| {
+        if is_allowed {
+            run_command(&url, "DEL old.a").await
+        } else {
+            run_command(&url, "SET old.a 1").await
+        }
     })
     .await
 }

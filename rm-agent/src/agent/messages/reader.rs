@@ -165,9 +165,10 @@ impl Reader {
     ) -> Result<(), PhaseTwoError> {
         let _permit = self.limiter.acquire().await;
         for message in messages {
-            let handled = match is_behind {
-                true => Err(ParkReason::BEHIND),
-                false => self.attempt(message, 0).await,
+            let handled = if is_behind {
+                Err(ParkReason::BEHIND)
+            } else {
+                self.attempt(message, 0).await
             };
             if let Err(reason) = handled {
                 self.tables

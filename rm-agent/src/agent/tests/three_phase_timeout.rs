@@ -56,9 +56,10 @@ impl Finish for MemoryParticipant {
         let mut promises = self.promises.lock();
         let index = promises.iter().position(|promise| promise.key == branch);
         let index = index.expect("the promise exists");
-        let phase = match promises[index].is_pre_committed {
-            true => Phase::PreCommitted,
-            false => Phase::Prepared,
+        let phase = if promises[index].is_pre_committed {
+            Phase::PreCommitted
+        } else {
+            Phase::Prepared
         };
         let allowed = may(phase, knows);
         match allowed {

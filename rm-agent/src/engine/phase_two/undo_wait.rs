@@ -44,9 +44,10 @@ pub(crate) const UNKNOWN_BLOCKER: &str = "another session";
 pub(crate) fn session_name(id: impl Display, facts: &[(&str, &str)]) -> String {
     let known = facts.iter().filter(|(_, fact)| !fact.is_empty());
     let known = Vec::from_iter(known.map(|(label, fact)| format!("{label}{fact}")));
-    match known.is_empty() {
-        true => format!("session {id}"),
-        false => format!("session {id} ({})", known.join(", ")),
+    if known.is_empty() {
+        format!("session {id}")
+    } else {
+        format!("session {id} ({})", known.join(", "))
     }
 }
 

@@ -54,9 +54,10 @@ impl<DB: Dialect> AtPool<DB> {
             if waiters > 0 && is_full && turns.is_awaited(xid).await {
                 return;
             }
-            match has_branch(Some(xid)) {
-                true => sleep(limits::OWNER_BLOCKED_AGAIN).await,
-                false => sleep(limits::BLOCKED_AFTER / 2).await,
+            if has_branch(Some(xid)) {
+                sleep(limits::OWNER_BLOCKED_AGAIN).await
+            } else {
+                sleep(limits::BLOCKED_AFTER / 2).await
             }
         }
     }

@@ -177,12 +177,13 @@ pub(crate) trait OwnTables: Dialect {
 
     /// Quotes a `message_id` that was read from a row as an SQL literal.
     fn message_id(text: &str) -> String {
-        match text
+        if text
             .bytes()
             .all(|byte| byte.is_ascii_hexdigit() || byte == b'-')
         {
-            true => format!("'{text}'"),
-            false => Self::text(text),
+            format!("'{text}'")
+        } else {
+            Self::text(text)
         }
     }
 

@@ -91,9 +91,10 @@ impl<DB: TestDatabase> Subject<DB> for Library<DB> {
 
     async fn end(&mut self, commits: bool) -> Result<(), sqlx::Error> {
         let transaction = self.transaction.take().expect("it has begun");
-        match commits {
-            true => transaction.commit().await,
-            false => transaction.rollback().await,
+        if commits {
+            transaction.commit().await
+        } else {
+            transaction.rollback().await
         }
     }
 

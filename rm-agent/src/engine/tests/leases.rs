@@ -85,9 +85,10 @@ pub(super) async fn a_former_holder_is_fenced_even_after_an_undo<DB: TestDatabas
     tx.commit().await.expect("commits");
     f.roll_back(xid(1), 1).await.expect("undone");
     for is_global in [false, true] {
-        let mut tx = match is_global {
-            true => f.pool.begin_in(xid(2)).await.expect("begins"),
-            false => f.pool.begin_plain().await.expect("begins"),
+        let mut tx = if is_global {
+            f.pool.begin_in(xid(2)).await.expect("begins")
+        } else {
+            f.pool.begin_plain().await.expect("begins")
         };
         run(&mut tx, "UPDATE stock SET count = 7")
             .await

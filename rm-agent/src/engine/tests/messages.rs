@@ -211,9 +211,12 @@ pub(super) async fn operator_can_list_and_drop_messages<DB: TestDatabase>() {
 pub(super) async fn messages_roll_back_with_their_transaction_or_savepoint<DB: TestDatabase>() {
     let f = Fixture::<DB>::new(STOCK).await;
     for is_branch in [false, true] {
-        let begin = async || match is_branch {
-            true => f.pool.begin_in(xid(1)).await.expect("begins"),
-            false => f.pool.begin_plain().await.expect("begins"),
+        let begin = async || {
+            if is_branch {
+                f.pool.begin_in(xid(1)).await.expect("begins")
+            } else {
+                f.pool.begin_plain().await.expect("begins")
+            }
         };
         let mut tx = begin().await;
         tx.publish(placed(1)).await.expect("written");
@@ -312,7 +315,7 @@ pub(super) async fn rolled_back_message_is_purged_with_its_marker<DB: TestDataba
         purged.expect("purged");
     }
     assert_eq!(f.outbox().await, [("2".to_owned(), Disposition::Wait)]);
-    // Simulate a database from an older version, which has no outbox.
+    // On MariaDB and MySQL, a role that sends no messages may not see the outbox.
     f.execute("DROP TABLE accede_outbox").await;
     assert!(!f.pool.has("accede_outbox").await.expect("no failure"));
     let purged = ledger::purge_markers(&f.pool, Ledger::UNDO, &keys).await;
@@ -400,9 +403,10 @@ pub(super) async fn xa_message_is_invisible_until_the_branch_commits<DB: Server>
         tx.publish(placed(number)).await.expect("written");
         tx.commit().await.expect("prepared");
         assert!(g.f.outbox().await.iter().all(|(body, _)| body == "1"));
-        let ended = match commits {
-            true => g.commit(number).await,
-            false => g.roll_back(number).await,
+        let ended = if commits {
+            g.commit(number).await
+        } else {
+            g.roll_back(number).await
         };
         ended.expect("ended");
     }

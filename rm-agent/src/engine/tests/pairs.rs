@@ -92,9 +92,10 @@ fn schema(random: &mut Random, can: Constraints) -> String {
             };
             // Remove ON DELETE CASCADE from half of the keys. Otherwise most DELETEs would be
             // refused for reaching other rows, and nothing would be deleted.
-            let key = match random.once_in(2) {
-                true => key.replace(" ON DELETE CASCADE", ""),
-                false => key,
+            let key = if random.once_in(2) {
+                key.replace(" ON DELETE CASCADE", "")
+            } else {
+                key
             };
             if can.alters {
                 later.push_str(&format!("ALTER TABLE @{table} ADD {key};\n"));
@@ -173,9 +174,10 @@ fn statement(random: &mut Random, can: Constraints) -> String {
                 number(random),
                 number(random),
             ];
-            let (begin, end) = match random.once_in(2) {
-                true => can.or_nothing,
-                false => ("INSERT", ""),
+            let (begin, end) = if random.once_in(2) {
+                can.or_nothing
+            } else {
+                ("INSERT", "")
             };
             format!(
                 "{begin} INTO @{table} VALUES ({id}, {}){end}",
@@ -302,6 +304,8 @@ fn outcome(result: Result<Vec<u64>, sqlx::Error>) -> Result<RunOutcome, String> 
             Some(Error::Table { .. } | Error::Statement { .. } | Error::Row { .. }) => {
                 Ok(RunOutcome::Failed)
             }
+            // It replaces a constraint's error if an undo was too recent to tell which came first.
+            Some(Error::StaleRead { .. }) => Ok(RunOutcome::Failed),
             None if sql_state(&error).is_some() => Ok(RunOutcome::Failed),
             _ => Err(format!("{error}")),
         },

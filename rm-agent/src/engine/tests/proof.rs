@@ -370,9 +370,10 @@ async fn finish<W: World>(world: &mut W, xid: Xid, commit: bool, counts: &mut Co
         counts.rolled_back += 1;
         for &key in &keys {
             // Alternate between batched and single undos, which must give identical results.
-            let undone = match counts.rolled_back.is_multiple_of(2) {
-                true => roll_back_as_agents_do(pool, key, true).await,
-                false => W::Database::roll_back(pool, key, true, UndoPolicy::Check).await,
+            let undone = if counts.rolled_back.is_multiple_of(2) {
+                roll_back_as_agents_do(pool, key, true).await
+            } else {
+                W::Database::roll_back(pool, key, true, UndoPolicy::Check).await
             };
             if let Err(error) = undone {
                 counts.mismatches.push(format!("not undone: {error:?}"));

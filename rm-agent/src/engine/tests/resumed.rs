@@ -62,9 +62,10 @@ pub(super) async fn savepoint_rolls_back_a_write_canceled_at_any_poll<DB: TestDa
     for (is_branch, tries_more) in [(true, false), (true, true), (false, false)] {
         let f = Fixture::<DB>::new(STOCK).await;
         at_every_poll(async |times| {
-            let tx = match is_branch {
-                true => f.pool.begin_in(xid(times as u64)).await,
-                false => f.pool.begin_plain().await,
+            let tx = if is_branch {
+                f.pool.begin_in(xid(times as u64)).await
+            } else {
+                f.pool.begin_plain().await
             };
             let mut tx = tx.expect("begins");
             run(&mut tx, FIRST).await.expect("updates");
@@ -88,9 +89,10 @@ pub(super) async fn a_transaction_continues_after_a_read_canceled_at_any_poll<DB
     for (is_branch, columns) in [(true, 1), (true, 5), (false, 2), (false, 3), (false, 9)] {
         let f = Fixture::<DB>::new(STOCK).await;
         at_every_poll(async |times| {
-            let tx = match is_branch {
-                true => f.pool.begin_in(xid(times as u64)).await,
-                false => f.pool.begin_plain().await,
+            let tx = if is_branch {
+                f.pool.begin_in(xid(times as u64)).await
+            } else {
+                f.pool.begin_plain().await
             };
             let mut tx = tx.expect("begins");
             run(&mut tx, FIRST).await.expect("updates");

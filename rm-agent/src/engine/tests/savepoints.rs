@@ -42,9 +42,10 @@ pub(super) async fn savepoint_rollback_discards_later_changes_and_their_locks<DB
 pub(super) async fn savepoint_rollback_recovers_from_a_failed_statement<DB: TestDatabase>() {
     let f = Fixture::<DB>::new(STOCK).await;
     for is_branch in [false, true] {
-        let mut tx = match is_branch {
-            true => f.pool.begin_in(xid(1)).await,
-            false => f.pool.begin_plain().await,
+        let mut tx = if is_branch {
+            f.pool.begin_in(xid(1)).await
+        } else {
+            f.pool.begin_plain().await
         }
         .expect("begins");
         let mut part = tx.begin().await.expect("a savepoint");

@@ -10,9 +10,10 @@ use crate::{Error, RmAgent, RmAgentBuilder, at::table::quote, engine::AtPool};
 /// Creates a temporary directory, in memory if possible, because durable commits to disk are slow.
 pub(crate) fn folder() -> TempDir {
     let shared = std::path::Path::new("/dev/shm");
-    let parent = match shared.is_dir() {
-        true => shared.into(),
-        false => std::env::temp_dir(),
+    let parent = if shared.is_dir() {
+        shared.into()
+    } else {
+        std::env::temp_dir()
     };
     let folder = tempfile::Builder::new()
         .prefix("accede-rm-test-")

@@ -104,9 +104,10 @@ impl<DB: Dialect> Branch<DB> {
     /// The same for a wait at the coordinator. Ordinary work also keeps to the timeouts that it has set.
     pub(crate) fn wait_limit(&self) -> Duration {
         let limit = self.lock_wait().saturating_sub(limits::LOCK_WAIT_MARGIN);
-        match self.is_ordinary() {
-            true => self.turns.timeouts.cap(limit),
-            false => limit,
+        if self.is_ordinary() {
+            self.turns.timeouts.cap(limit)
+        } else {
+            limit
         }
     }
 

@@ -57,13 +57,12 @@ impl<DB: OwnTables> AtConnection<DB> {
             DB::or_set("accede_lease", "token", &higher),
             DB::AS_LOCKED,
         );
-        let rows = match self.branch.is_some() {
-            true => {
-                self.watch()
-                    .over(DB::fetch_rows(self.pooled.get(), text))
-                    .await
-            }
-            false => DB::fetch_rows(self.pooled.get(), text).await,
+        let rows = if self.branch.is_some() {
+            self.watch()
+                .over(DB::fetch_rows(self.pooled.get(), text))
+                .await
+        } else {
+            DB::fetch_rows(self.pooled.get(), text).await
         };
         let rows = rows.map_err(missing::<DB>("accede_lease", "checking a fencing token"))?;
         if self.branch.is_some() {

@@ -222,9 +222,10 @@ impl<DB: Dialect> AtConnection<DB> {
     ) -> Result<Option<Vec<Step<DB>>>, sqlx::Error> {
         let statement = self.normalize(statement).await?;
         let plan = self.prepare(&statement).await?;
-        match DB::only_reads(&plan) {
-            true => Ok(None),
-            false => self.run_plan(statement, &plan).await.map(Some),
+        if DB::only_reads(&plan) {
+            Ok(None)
+        } else {
+            self.run_plan(statement, &plan).await.map(Some)
         }
     }
 

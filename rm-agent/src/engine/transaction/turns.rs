@@ -166,9 +166,10 @@ impl LocalTurns {
         let index = Some(Arc::clone(&keys.index));
         let first_index = self.indexes.entry(table.clone()).or_insert(index.clone());
         let wait_limit = self.timeouts.cap(statement.wait_limit);
-        let wait_limit_ms = match *first_index == index && !statement.has_child {
-            true => u32::try_from(wait_limit.as_millis()).unwrap_or(u32::MAX),
-            false => 0,
+        let wait_limit_ms = if *first_index == index && !statement.has_child {
+            u32::try_from(wait_limit.as_millis()).unwrap_or(u32::MAX)
+        } else {
+            0
         };
         self.turns = Some(Arc::clone(turns));
         for key in &keys.rows {
@@ -259,9 +260,10 @@ impl LocalTurns {
         }
         let (keys, tables) = (changed_keys(changes), changes.tables());
         for row in &mut self.rows {
-            row.is_changed = match row.is_exact {
-                true => keys.contains(&row.key),
-                false => tables.iter().any(|it| it.name.to_lowercase() == row.table),
+            row.is_changed = if row.is_exact {
+                keys.contains(&row.key)
+            } else {
+                tables.iter().any(|it| it.name.to_lowercase() == row.table)
             };
         }
     }
@@ -372,9 +374,10 @@ impl<DB: Dialect> Statement<DB> {
     /// The keys by which the statement names the rows that it locks in `table`.
     pub(crate) fn keys(&self, access: &Access, table: &Table) -> Option<Keys> {
         let parameters = || -> Vec<Parameter> {
-            match self.has_arguments() {
-                true => DB::parameters(self.arguments()),
-                false => Vec::new(),
+            if self.has_arguments() {
+                DB::parameters(self.arguments())
+            } else {
+                Vec::new()
             }
         };
         access.keys(self.sql.as_str(), table, parameters)

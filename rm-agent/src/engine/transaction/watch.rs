@@ -82,9 +82,10 @@ impl<P: Watched> Watch<P> {
             loop {
                 self.report_if_blocked(xid).await;
                 // Each report frees a lock's owner from only the first waiter in the queue.
-                let pause = match has_branch(Some(xid)) {
-                    true => limits::OWNER_BLOCKED_AGAIN,
-                    false => limits::BLOCKED_AGAIN,
+                let pause = if has_branch(Some(xid)) {
+                    limits::OWNER_BLOCKED_AGAIN
+                } else {
+                    limits::BLOCKED_AGAIN
                 };
                 sleep(pause).await;
             }

@@ -230,12 +230,13 @@ impl Writes {
             state.is_spoiled = true;
             true
         });
-        match is_refused {
-            true => Err(Error::Statement {
+        if is_refused {
+            Err(Error::Statement {
                 part: "its local transaction began before the global one".to_owned(),
                 advice: "begin the global transaction first".to_owned(),
-            }),
-            false => Ok(()),
+            })
+        } else {
+            Ok(())
         }
     }
 

@@ -324,9 +324,12 @@ impl<DB: Concurrent> XaConnection<DB> {
                 None if matches!(state, State::Busy) => *state = State::Open,
                 None => {}
             }
-            let step = step?.map_err(|error| match recovers {
-                true => fail_with::<DB>(state, retryable, error),
-                false => after_error::<DB>(state, retryable, error),
+            let step = step?.map_err(|error| {
+                if recovers {
+                    fail_with::<DB>(state, retryable, error)
+                } else {
+                    after_error::<DB>(state, retryable, error)
+                }
             });
             Some((step, (steps, state, [retryable, has_written], ended)))
         };

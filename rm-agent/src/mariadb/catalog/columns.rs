@@ -40,9 +40,10 @@ impl ColumnDefault {
                 Self::Implicit
             });
         };
-        let is_computed = match is_mariadb {
-            true => sql.contains('(') && !sql.starts_with('\''),
-            false => extra.contains("DEFAULT_GENERATED"),
+        let is_computed = if is_mariadb {
+            sql.contains('(') && !sql.starts_with('\'')
+        } else {
+            extra.contains("DEFAULT_GENERATED")
         };
         Ok(match sql {
             _ if !is_computed => Self::Constant,

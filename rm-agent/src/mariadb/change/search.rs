@@ -109,9 +109,10 @@ impl SearchPlan {
         Ok(Self {
             table: Arc::clone(table),
             keys,
-            query: match search.may_read_other_rows {
-                true => Query::Nested(nested::rows_as_text(&locking)),
-                false => Query::Select(locking.sql(&locking.outputs, NO_LIMIT)),
+            query: if search.may_read_other_rows {
+                Query::Nested(nested::rows_as_text(&locking))
+            } else {
+                Query::Select(locking.sql(&locking.outputs, NO_LIMIT))
             },
             dry_run: DryRun::of(text, server),
             new_keys: locking.new_keys,
@@ -227,9 +228,10 @@ impl SearchPlan {
         let avoids_copy = self.server == Server::MySql
             && (self.views == Views::Written
                 || self.views == Views::Read && !session.reads_committed);
-        match self.kind == WriteKind::Update && !self.joins && !avoids_copy {
-            true => Outer::Insert,
-            false => Outer::Set,
+        if self.kind == WriteKind::Update && !self.joins && !avoids_copy {
+            Outer::Insert
+        } else {
+            Outer::Set
         }
     }
 

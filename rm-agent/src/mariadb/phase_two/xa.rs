@@ -154,9 +154,10 @@ impl BranchSearch for BranchLookup {
     }
 
     fn obstructed_error(&self) -> PhaseTwoError {
-        match self.is_rollback_in_doubt {
-            true => unconfirmed_error("ROLLBACK", &self.name),
-            false => held_elsewhere(&self.name),
+        if self.is_rollback_in_doubt {
+            unconfirmed_error("ROLLBACK", &self.name)
+        } else {
+            held_elsewhere(&self.name)
         }
     }
 }

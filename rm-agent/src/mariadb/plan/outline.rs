@@ -234,10 +234,13 @@ fn leads_of(text: &str, writes: bool, objects: &Objects) -> HashSet<Lead> {
     for name in words(text).chain(quoted) {
         let named = objects.get(name).into_iter().flatten();
         let routines = named.filter(|object| object.kind == ObjectKind::Routine);
-        leads.extend(routines.map(|routine| match writes {
-            true => Lead::Called(name.to_owned()),
-            // A read does not wait for everything just because a function's body is hidden.
-            false => Lead::Text(routine.text.to_lowercase()),
+        leads.extend(routines.map(|routine| {
+            if writes {
+                Lead::Called(name.to_owned())
+            } else {
+                // A read does not wait for everything just because a function's body is hidden.
+                Lead::Text(routine.text.to_lowercase())
+            }
         }));
         if writes && !name.bytes().all(|byte| byte.is_ascii_digit()) {
             leads.insert(Lead::Written(name.to_owned()));

@@ -50,21 +50,23 @@ impl Extent {
 
     /// The SQL that ends a branch without an undo record.
     pub(in crate::mariadb) fn commit_unrecorded(self) -> &'static str {
-        match self.ends {
-            true => concat!(
+        if self.ends {
+            concat!(
                 "RELEASE SAVEPOINT accede_begun; ",
                 restore!(),
                 "; COMMIT AND NO CHAIN NO RELEASE"
-            ),
+            )
+        } else {
             // Releasing the savepoint would release the client's later ones too.
-            false => restore!(),
+            restore!()
         }
     }
 
     pub(in crate::mariadb) fn roll_back(self) -> &'static str {
-        match self.ends {
-            true => ROLLBACK,
-            false => concat!(restore!(), "; ROLLBACK TO SAVEPOINT accede_begun"),
+        if self.ends {
+            ROLLBACK
+        } else {
+            concat!(restore!(), "; ROLLBACK TO SAVEPOINT accede_begun")
         }
     }
 }

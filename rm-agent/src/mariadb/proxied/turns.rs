@@ -16,9 +16,10 @@ impl Loan {
             self.give_back_turns();
         }
         let access = self.pool.access(work.sql, work.parameters.is_some());
-        let keys = match self.pool.wants_keys(None, &access) {
-            true => self.keys(work, &access).await,
-            false => None,
+        let keys = if self.pool.wants_keys(None, &access) {
+            self.keys(work, &access).await
+        } else {
+            None
         };
         let upcoming = Upcoming {
             xid: None,

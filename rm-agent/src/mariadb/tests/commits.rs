@@ -98,9 +98,10 @@ async fn kill_query_during_commit_never_reports_wrong_outcome() {
     let mut random = Random::new(1);
     for number in 1..=200 {
         let is_xa = number % 2 == 0;
-        let tx = match is_xa {
-            true => g.xa.begin_beside_at_in(xid(number)).await,
-            false => g.f.pool.begin_in(xid(number)).await,
+        let tx = if is_xa {
+            g.xa.begin_beside_at_in(xid(number)).await
+        } else {
+            g.f.pool.begin_in(xid(number)).await
         };
         let mut tx = tx.expect("begin");
         let session = sqlx::query_scalar(SESSION).fetch_one(&mut tx).await;

@@ -160,9 +160,12 @@ async fn connection_with_unread_response_is_closed() {
         ("INSERT INTO t VALUES (1)", true),
     ] {
         for rolls_back in [false, true] {
-            let begin = async || match in_branch {
-                true => f.pool.begin_in(xid(1)).await.expect("begin"),
-                false => f.pool.begin_plain().await.expect("begin"),
+            let begin = async || {
+                if in_branch {
+                    f.pool.begin_in(xid(1)).await.expect("begin")
+                } else {
+                    f.pool.begin_plain().await.expect("begin")
+                }
             };
             let mut tx = begin().await;
             let first = session(&mut tx).await;
@@ -173,9 +176,10 @@ async fn connection_with_unread_response_is_closed() {
                 tx.rollback().await.expect("rolled back");
                 continue;
             }
-            match rolls_back {
-                true => tx.rollback().await.expect("closed"),
-                false => drop(tx),
+            if rolls_back {
+                tx.rollback().await.expect("closed")
+            } else {
+                drop(tx)
             }
             let mut tx = begin().await;
             assert_ne!(session(&mut tx).await, first, "{sql}");

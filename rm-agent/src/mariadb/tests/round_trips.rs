@@ -106,9 +106,12 @@ async fn branch_adds_the_expected_round_trips_for_each_kind_of_statement() {
         // The first read of a global transaction counts the undos.
         ("SELECT v FROM t WHERE id = ?", 1, Some(1)),
     ];
-    let expected = expected.map(|(sql, on_mariadb, on_mysql)| match server::is_mysql() {
-        true => (sql, on_mysql),
-        false => (sql, Some(on_mariadb)),
+    let expected = expected.map(|(sql, on_mariadb, on_mysql)| {
+        if server::is_mysql() {
+            (sql, on_mysql)
+        } else {
+            (sql, Some(on_mariadb))
+        }
     });
     for (sql, more) in expected {
         let Some(more) = more else { continue };

@@ -41,9 +41,10 @@ async fn a_branch_runs_again_when_a_row_has_changed_since_it_was_read() {
                 Ok::<_, sqlx::Error>(())
             })
         });
-        let result = match outside {
-            true => crate::local(work).await,
-            false => inside(xid(1), work).await,
+        let result = if outside {
+            crate::local(work).await
+        } else {
+            inside(xid(1), work).await
         };
         result.expect("the second attempt reads the new row");
         assert_eq!(attempts.load(Relaxed), 2);

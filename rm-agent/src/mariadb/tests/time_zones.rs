@@ -163,9 +163,10 @@ async fn tables_that_depend_on_the_time_zone_are_changed_only_in_utc() {
     let f = fixture("").await;
     let key = "PRIMARY KEY (id)";
     // Each server refuses the other's function.
-    let unix_time = match server::is_mysql() {
-        true => "YEAR(FROM_UNIXTIME(v))",
-        false => "UNIX_TIMESTAMP(made)",
+    let unix_time = if server::is_mysql() {
+        "YEAR(FROM_UNIXTIME(v))"
+    } else {
+        "UNIX_TIMESTAMP(made)"
     };
     let mut cases = vec![
         (

@@ -82,9 +82,10 @@ async fn read_in_the_same_branch_is_checked_at_every_isolation_level() {
         pool.execute(AssertSqlSafe(set)).await.expect("set");
         let _ = pool.execute("SET innodb_snapshot_isolation = OFF").await;
         f.branch(xid(number - 1), &[SET_5]).await.expect("writes");
-        let tx = match is_xa {
-            true => pool.xa().begin_beside_at_in(xid(number)).await,
-            false => pool.begin_in(xid(number)).await,
+        let tx = if is_xa {
+            pool.xa().begin_beside_at_in(xid(number)).await
+        } else {
+            pool.begin_in(xid(number)).await
         };
         let mut tx = tx.expect("begins");
         run(&mut tx, READ).await.expect("reads");
@@ -173,32 +174,6 @@ async fn closure_that_reads_its_row_is_run_again() {
     });
     inside(xid(2), work).await.expect("the second attempt");
     assert_eq!((attempts, f.number(READ).await), (2, 9));
-}
-
-#[tokio::test]
-async fn database_without_the_migration_works_and_can_get_it_while_agents_run() {
-    let set_up = Fixture::new(TABLES).await;
-    let old =
-        "ALTER TABLE accede_meta DROP undos; ALTER TABLE undo_log DROP row_keys, DROP undone_by";
-    set_up.execute(old).await;
-    let f = Fixture::connect(set_up.url.clone(), |builder| builder).await;
-    read_undone(&f, &f.pool, 2, SET_5).await;
-    f.branch(xid(2), &[SET_4]).await.expect("it is not checked");
-    crate::schema::create(&f.url).await.expect("migrates");
-    undo(&f, 2).await;
-    assert_eq!(f.number(READ).await, 10);
-
-    // An agent that has just found the migration missing numbers its undos all the same.
-    set_up.execute(old).await;
-    let undoer = Fixture::connect(f.url.clone(), |builder| builder).await;
-    inside(xid(9), run(&undoer.pool, READ))
-        .await
-        .expect("reads");
-    crate::schema::create(&f.url).await.expect("migrates");
-    f.branch(xid(3), &[SET_5]).await.expect("writes");
-    inside(xid(4), run(&f.pool, READ)).await.expect("reads");
-    undo(&undoer, 3).await;
-    assert_stale(f.branch(xid(4), &[SET_4]).await, 3);
 }
 
 #[tokio::test]

@@ -96,9 +96,12 @@ async fn any_agent_or_user_can_end_branch_after_its_session_closes() {
     let other = g.f.another(&url, |builder| builder);
     for (number, commits) in [(1, true), (2, false)] {
         g.prepare(number, TAKE).await.expect("prepared");
-        let end = async || match commits {
-            true => g.commit_by(&other, number).await,
-            false => g.roll_back_by(&other, number, UndoPolicy::Check).await,
+        let end = async || {
+            if commits {
+                g.commit_by(&other, number).await
+            } else {
+                g.roll_back_by(&other, number, UndoPolicy::Check).await
+            }
         };
         // On MariaDB, the preparing session still holds the transaction. The other agent must
         // neither treat it as lost nor insert a fence row for it.

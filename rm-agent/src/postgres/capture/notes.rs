@@ -249,9 +249,12 @@ async fn decode_all(
         .persistent(persists(connection))
         .fetch_all(connection)
         .await;
-    let rows = rows.map_err(|error| match is_rejected_value(&error) {
-        true => rejected(table, "one of its values", &error).into(),
-        false => error,
+    let rows = rows.map_err(|error| {
+        if is_rejected_value(&error) {
+            rejected(table, "one of its values", &error).into()
+        } else {
+            error
+        }
     })?;
     rows.iter().map(|row| image(row, &mut 1, table)).collect()
 }

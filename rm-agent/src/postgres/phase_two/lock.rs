@@ -118,9 +118,10 @@ impl CurrentTable {
             keys.all(|&position| state.values[position] == image.values[position])
         };
         let mut states = states.into_iter();
-        match states.all(|state| state.as_ref().is_some_and(has_same_keys)) {
-            true => (image, LockStrength::NoKeyUpdate),
-            false => (image, LockStrength::Update),
+        if states.all(|state| state.as_ref().is_some_and(has_same_keys)) {
+            (image, LockStrength::NoKeyUpdate)
+        } else {
+            (image, LockStrength::Update)
         }
     }
 

@@ -75,9 +75,10 @@ impl Planning<'_> {
                 }
                 Writes::Irreversibly(used) => {
                     let part = part(&format!("uses {used}, and that cannot be undone"));
-                    return Err(match notifies(&used) {
-                        true => refuse(part, AFTER_DECISION.to_owned()),
-                        false => refuse(part, format!("use XA mode; {allow}")),
+                    return Err(if notifies(&used) {
+                        refuse(part, AFTER_DECISION.to_owned())
+                    } else {
+                        refuse(part, format!("use XA mode; {allow}"))
                     });
                 }
             }

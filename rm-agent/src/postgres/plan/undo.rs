@@ -66,9 +66,10 @@ impl Allowed {
         match &trigger.writes {
             Writes::Irreversibly(used) if !self.allows(table, trigger) => {
                 let what = format!("uses {used}, and that cannot be undone");
-                Err(match notifies(used) {
-                    true => table_refusal(table, trigger.describe(&what), AFTER_DECISION),
-                    false => trigger.refusal(table, &what, "use XA mode"),
+                Err(if notifies(used) {
+                    table_refusal(table, trigger.describe(&what), AFTER_DECISION)
+                } else {
+                    trigger.refusal(table, &what, "use XA mode")
                 })
             }
             _ => Ok(()),

@@ -69,9 +69,10 @@ impl Proxied {
     /// # Errors
     /// The database is not set up for held sessions.
     pub async fn check_held(&self, commits_last: bool) -> Result<(), Error> {
-        match commits_last {
-            true => self.pool.xa_known().fence_table(&self.pool).await.map(drop),
-            false => self.check().await,
+        if commits_last {
+            self.pool.xa_known().fence_table(&self.pool).await.map(drop)
+        } else {
+            self.check().await
         }
     }
 

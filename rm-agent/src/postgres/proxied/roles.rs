@@ -61,8 +61,9 @@ pub(super) fn preparer() -> String {
 
 /// The statements that switch an XA branch to the role that prepares it.
 pub(super) fn switch(current: &str, preparer: &str) -> Vec<Request> {
-    match current == preparer {
-        true => Vec::new(),
-        false => vec![request("SET CONSTRAINTS ALL IMMEDIATE"), set(preparer)],
+    if current == preparer {
+        Vec::new()
+    } else {
+        vec![request("SET CONSTRAINTS ALL IMMEDIATE"), set(preparer)]
     }
 }

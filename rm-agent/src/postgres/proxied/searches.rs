@@ -64,17 +64,14 @@ impl Local<'_> {
         }
         for lookup in &self.lookups {
             let [before, after] = ["SAVEPOINT accede", "RELEASE accede"].map(request);
-            let named = match lookup.has_parameters {
-                true => {
-                    connection
-                        .ask_with(&[before, after], &lookup.query, statement)
-                        .await
-                }
-                false => {
-                    connection
-                        .ask(&[before, request(&lookup.query), after])
-                        .await
-                }
+            let named = if lookup.has_parameters {
+                connection
+                    .ask_with(&[before, after], &lookup.query, statement)
+                    .await
+            } else {
+                connection
+                    .ask(&[before, request(&lookup.query), after])
+                    .await
             };
             let named = match named {
                 Err(error) if is_unanswerable(&error) => {
@@ -132,9 +129,10 @@ impl Local<'_> {
                 continue;
             };
             let identify = [(IDENTIFY.to_owned(), vec![quoted_name(&name)])];
-            let ids = match has_parameters {
-                true => connection.describe(&identify, statement).await,
-                false => connection.ask(&identify).await,
+            let ids = if has_parameters {
+                connection.describe(&identify, statement).await
+            } else {
+                connection.ask(&identify).await
             };
             let [id, is_locked, encoding] = &ids.map_err(looking_up)?.concat()[..] else {
                 // The target is a view, whose tables may have the capture.

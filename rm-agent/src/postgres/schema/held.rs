@@ -77,12 +77,13 @@ fn prepared_transactions(allowed: i64, proxy: &HeldProxy) -> Option<Finding> {
 fn room_for_connections(allowed: i64, proxy: &HeldProxy) -> Finding {
     // One more session reads the catalog.
     let needed = i64::from(proxy.max_sessions) + i64::from(PHASE_TWO_CONNECTIONS) + 1;
-    let (severity, advice) = match allowed > needed {
-        true => (Severity::Note, "count this for every replica"),
-        false => (
+    let (severity, advice) = if allowed > needed {
+        (Severity::Note, "count this for every replica")
+    } else {
+        (
             Severity::Problem,
             "raise max_connections or the CONNECTION LIMIT, or lower --max-held-sessions",
-        ),
+        )
     };
     Finding {
         severity,

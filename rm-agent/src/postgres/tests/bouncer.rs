@@ -111,9 +111,12 @@ async fn work(f: &Fixture, pool: &AtPool, id: i32) -> i64 {
 
 /// Runs the workload on two agents with many connections, and checks the balances.
 async fn run_two_agents(f: &Fixture, bouncer: &Bouncer, declared: bool) {
-    let configure = |builder: AtPoolBuilder| match declared {
-        true => builder.behind_pooler(),
-        false => builder,
+    let configure = |builder: AtPoolBuilder| {
+        if declared {
+            builder.behind_pooler()
+        } else {
+            builder
+        }
     };
     let one = pool_behind(bouncer, f, configure).await.expect("starts");
     let other = pool_behind(bouncer, f, configure).await.expect("starts");

@@ -58,9 +58,10 @@ async fn sees(f: &Fixture, expected: &[String]) -> Vec<DatabaseSession> {
             }
         }
         waits.sort();
-        match waits == expected {
-            true => Ok(all),
-            false => Err(std::io::Error::other(format!("{waits:?}")).into()),
+        if waits == expected {
+            Ok(all)
+        } else {
+            Err(std::io::Error::other(format!("{waits:?}")).into())
         }
     });
     seen.await.expect("the expected waits")

@@ -40,9 +40,12 @@ async fn every_type_is_restored_from_full_images() {
 }
 
 async fn assert_every_type_is_restored(whole: bool) {
-    let f = Fixture::with(TYPES, |builder| match whole {
-        true => builder.full_images(),
-        false => builder,
+    let f = Fixture::with(TYPES, |builder| {
+        if whole {
+            builder.full_images()
+        } else {
+            builder
+        }
     })
     .await;
     let before = f.dump("types").await;

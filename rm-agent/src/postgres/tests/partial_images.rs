@@ -50,10 +50,10 @@ async fn update_of_one_column_in_wide_row_writes_small_undo_record() {
     );
     let mut bytes = Vec::new();
     for full in [true, false] {
-        let f = Fixture::with(&setup, |builder| match full {
-            true => builder.full_images(),
-            false => builder,
-        })
+        let f = Fixture::with(
+            &setup,
+            |builder| if full { builder.full_images() } else { builder },
+        )
         .await;
         f.branch(xid(1), &["UPDATE wide SET count = count - 1 WHERE id = 1"])
             .await

@@ -65,9 +65,10 @@ impl DueOrder {
     /// Describes the step or compensation that this order calls, for reports.
     pub(super) fn call(&self) -> String {
         let step = self.order.step.as_deref().map_or("", |step| &step.name);
-        let what = match self.runs() {
-            true => "step",
-            false => "the compensation of step",
+        let what = if self.runs() {
+            "step"
+        } else {
+            "the compensation of step"
         };
         format!("{what} {step:?} of transaction {}", self.saga)
     }

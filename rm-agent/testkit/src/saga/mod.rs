@@ -176,9 +176,10 @@ impl Trial<Steps> {
             open.push(xid);
             self.do_steps(xid, &steps).await?;
         }
-        let seen = match is_whole {
-            true => self.observe_final_state().await?,
-            false => self.observe_state().await?,
+        let seen = if is_whole {
+            self.observe_final_state().await?
+        } else {
+            self.observe_state().await?
         };
         for xid in open {
             self.abandon(xid);

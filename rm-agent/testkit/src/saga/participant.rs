@@ -151,17 +151,19 @@ fn call(order: &Order, step: &StepOrder, runs: bool) -> Call {
         branch: order.branch.0,
         step: (*step.name).to_owned(),
         attempt: order.attempt.0,
-        direction: match runs {
-            true => Direction::Run,
-            false => Direction::Compensate,
+        direction: if runs {
+            Direction::Run
+        } else {
+            Direction::Compensate
         },
         input: json(&order.payload),
         results: results
             .map(|r| ((*r.step).to_owned(), json(&r.result)))
             .collect(),
-        result: match runs {
-            true => None,
-            false => step.result.as_deref().map(json),
+        result: if runs {
+            None
+        } else {
+            step.result.as_deref().map(json)
         },
     }
 }
@@ -177,9 +179,10 @@ fn read(StepAnswer { status, body }: StepAnswer, runs: bool) -> Result<Ended, Tr
         (Verdict::Done, true) => {
             let result = body.into_bytes();
             let is_json = serde_json::from_slice::<serde::de::IgnoredAny>(&result).is_ok();
-            match result.is_empty() || is_json {
-                true => Ok(Ended::Ran(result)),
-                false => Err(Trouble::Passing(format!("{said}, which is not JSON"))),
+            if result.is_empty() || is_json {
+                Ok(Ended::Ran(result))
+            } else {
+                Err(Trouble::Passing(format!("{said}, which is not JSON")))
             }
         }
         (Verdict::Done, false) => Ok(Ended::Compensated),

@@ -23,10 +23,7 @@ fn read_step(step: &SagaStepPlan, steps: &Steps) -> Result<StepPlan, String> {
         None => return Err(format!("step {name:?} has no participant")),
     };
     if !steps.participants.contains_key(place) {
-        let what = match callback {
-            true => "callback",
-            false => "step",
-        };
+        let what = if callback { "callback" } else { "step" };
         return Err(format!(
             "step {name:?} is run by {place:?}, which the trial does not know: add the {what} \
              to the trial"

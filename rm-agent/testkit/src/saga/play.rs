@@ -75,10 +75,7 @@ impl<'a> CaseRunner<'a> {
         loop {
             self.collect()?;
             if self.due.is_empty() {
-                match self.wait()? {
-                    true => continue,
-                    false => break,
-                }
+                if self.wait()? { continue } else { break }
             }
             let due = self.due.remove(self.generator.pick_index(self.due.len()));
             let is_concurrent = self.generator.percent(CONCURRENT_PERCENT);

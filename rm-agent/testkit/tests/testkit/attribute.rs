@@ -60,9 +60,10 @@ impl Shop {
         self.count().await?;
         retry(|| self.add()).await?;
         self.count().await?;
-        match is_declined {
-            true => Err(sqlx::Error::RowNotFound),
-            false => Ok(()),
+        if is_declined {
+            Err(sqlx::Error::RowNotFound)
+        } else {
+            Ok(())
         }
     }
 }

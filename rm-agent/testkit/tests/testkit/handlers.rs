@@ -335,10 +335,7 @@ impl ThreePhase for Promise {
     }
 
     async fn abort(&self, tx: &mut FencedTransaction, args: Amount) -> Result<(), HandlerError> {
-        let frozen = match self.careless {
-            true => 0,
-            false => args.amount,
-        };
+        let frozen = if self.careless { 0 } else { args.amount };
         sqlx::query("UPDATE account SET free = free + $2, frozen = frozen - $3 WHERE id = $1")
             .bind(args.account)
             .bind(args.amount)

@@ -68,9 +68,10 @@ impl Options {
         for (position, (name, value)) in (1..).zip(url::form_urlencoded::parse(query.as_bytes())) {
             let (name, value) = (name.trim(), value.into_owned());
             // The name may be a part of a password whose & was not encoded.
-            let shown = match follows_password {
-                true => format!("number {position}"),
-                false => name.to_owned(),
+            let shown = if follows_password {
+                format!("number {position}")
+            } else {
+                name.to_owned()
             };
             match &*canonical(name) {
                 _ if is_for_sqlx(kind, name) => options.for_sqlx.push((name.to_owned(), value)),
@@ -113,9 +114,10 @@ fn protect_pluses(option: &str) -> String {
             .any(|sign| value.contains(sign)),
         None => option.starts_with("options"),
     };
-    match is_form_encoded {
-        true => option.to_owned(),
-        false => option.replace('+', "%2B"),
+    if is_form_encoded {
+        option.to_owned()
+    } else {
+        option.replace('+', "%2B")
     }
 }
 

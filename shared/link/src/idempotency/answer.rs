@@ -183,9 +183,10 @@ impl Answer {
     /// Converts this back into the original response.
     pub fn into_response(self) -> Response<Body> {
         let (body, trailers) = (Full::new(self.body), self.trailers);
-        let mut response = Response::new(match trailers.is_empty() {
-            true => Body::new(body),
-            false => Body::new(body.with_trailers(async { Some(Ok(trailers)) })),
+        let mut response = Response::new(if trailers.is_empty() {
+            Body::new(body)
+        } else {
+            Body::new(body.with_trailers(async { Some(Ok(trailers)) }))
         });
         *response.status_mut() = self.status;
         *response.headers_mut() = self.headers;

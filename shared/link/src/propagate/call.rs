@@ -66,9 +66,10 @@ impl Call {
             headers::write_call(headers);
         }
         let what = format!("the call {name}");
-        let work = match may_write {
-            true => context.begin_work(what)?,
-            false => context.begin_harmless_work(what),
+        let work = if may_write {
+            context.begin_work(what)?
+        } else {
+            context.begin_harmless_work(what)
         };
         Ok(Some(Self {
             context,

@@ -116,9 +116,10 @@ pub(super) fn read_call(headers: &HeaderMap) -> Result<Option<String>, InvalidHe
     };
     let id = value.to_str().unwrap_or_default().trim();
     let is_visible = id.bytes().all(|byte| byte.is_ascii_graphic());
-    match is_visible && (1..=MAX_CALL_BYTES).contains(&id.len()) {
-        true => Ok(Some(id.to_owned())),
-        false => Err(InvalidHeader::Call),
+    if is_visible && (1..=MAX_CALL_BYTES).contains(&id.len()) {
+        Ok(Some(id.to_owned()))
+    } else {
+        Err(InvalidHeader::Call)
     }
 }
 

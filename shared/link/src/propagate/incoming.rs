@@ -207,11 +207,10 @@ where
             None => true,
         };
         *permission = None;
-        let response = match may_run {
-            true => {
-                ready!(future.poll(cx))?.map(|body| IncomingBody::handler(body, admitted.context))
-            }
-            false => Response::default(),
+        let response = if may_run {
+            ready!(future.poll(cx))?.map(|body| IncomingBody::handler(body, admitted.context))
+        } else {
+            Response::default()
         };
         admitted.note_passed_on(response.headers());
         let code = headers::grpc_code(response.headers()).filter(|_| grpc);

@@ -133,9 +133,10 @@ impl Judged {
     fn end_call(&mut self) {
         let Some(call) = self.call.take() else { return };
         let code = headers::grpc_code(&self.marks).unwrap_or(Code::Unknown);
-        let on_error = match self.allowed.contains(&code) {
-            true => OnError::Allow,
-            false => OnError::Doom,
+        let on_error = if self.allowed.contains(&code) {
+            OnError::Allow
+        } else {
+            OnError::Doom
         };
         let error = (code != Code::Ok).then(|| (format!("{code:?}"), on_error));
         call.end(error, &self.marks);

@@ -142,9 +142,10 @@ impl Rule {
     }
 
     pub(super) fn on_error(&self, status: StatusCode) -> OnError {
-        match self.allowed.contains(&status) {
-            true => OnError::Allow,
-            false => OnError::Doom,
+        if self.allowed.contains(&status) {
+            OnError::Allow
+        } else {
+            OnError::Doom
         }
     }
 }

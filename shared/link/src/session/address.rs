@@ -37,9 +37,10 @@ pub fn normalize_address(address: &str) -> Result<String, SessionError> {
 fn refuse_secrets(text: &str) -> Result<(), SessionError> {
     let reason =
         "it must not have a login or a query; set ACCEDE_CLIENT_TOKEN_FILE to authenticate";
-    match text.contains(['@', '?', '#']) {
-        true => Err(invalid(text, reason)),
-        false => Ok(()),
+    if text.contains(['@', '?', '#']) {
+        Err(invalid(text, reason))
+    } else {
+        Ok(())
     }
 }
 
@@ -59,9 +60,10 @@ pub fn normalize_addresses(list: &str) -> Result<Vec<String>, SessionError> {
     refuse_secrets(list)?;
     let items = list.split(',').flat_map(str::split_whitespace);
     let all: Vec<String> = items.map(normalize_address).collect::<Result<_, _>>()?;
-    match all.is_empty() {
-        true => Err(invalid(list, "it is not a URL")),
-        false => Ok(all),
+    if all.is_empty() {
+        Err(invalid(list, "it is not a URL"))
+    } else {
+        Ok(all)
     }
 }
 

@@ -75,9 +75,10 @@ pub(crate) async fn connections() -> Result<Vec<Connection>, String> {
             open.push((cluster, connection));
         }
     }
-    match open.is_empty() {
-        true => Err("this service is not connected to it".to_owned()),
-        false => Ok(open.into_iter().map(|(_, it)| it).collect()),
+    if open.is_empty() {
+        Err("this service is not connected to it".to_owned())
+    } else {
+        Ok(open.into_iter().map(|(_, it)| it).collect())
     }
 }
 

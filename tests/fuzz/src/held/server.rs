@@ -109,7 +109,7 @@ impl Session {
                     .split("; ")
                     .try_for_each(|sql| self.run(sql, committed))?;
             }
-            (frontend::PARSE, _) if second.starts_with(b"accede proxy refused") => {
+            (frontend::PARSE, _) if text(second).contains("accede proxy refused") => {
                 return Err(codes::SYNTAX_ERROR);
             }
             (frontend::PARSE, name) => {
@@ -226,9 +226,10 @@ impl Session {
             .split("convert_to(pg_catalog.current_setting('")
             .skip(1);
         let mut row: Vec<_> = reads.map(in_hex).collect();
-        let has_written = match columns.starts_with(HAS_WRITTEN) {
-            true => !own.rows().is_empty(),
-            false => own.has_local_writes(),
+        let has_written = if columns.starts_with(HAS_WRITTEN) {
+            !own.rows().is_empty()
+        } else {
+            own.has_local_writes()
         };
         row.push(if has_written { "t" } else { "f" }.to_owned());
         self.send_row(&row);

@@ -32,9 +32,10 @@ impl Transaction {
 
     pub(super) fn set(&mut self, name: &str, value: &str, is_local: bool) {
         self.state.local_settings.remove(name);
-        let settings = match is_local {
-            true => &mut self.state.local_settings,
-            false => &mut self.state.session_settings,
+        let settings = if is_local {
+            &mut self.state.local_settings
+        } else {
+            &mut self.state.session_settings
         };
         settings.insert(name.to_owned(), value.to_owned());
     }

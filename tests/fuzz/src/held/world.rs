@@ -212,15 +212,16 @@ impl World {
         }
         for (number, row) in &self.rows {
             let counts = row.xid == 0 || self.globals[&row.xid].stage == Stage::Committed;
-            match self.committed.contains(number) {
-                true => assert!(
+            if self.committed.contains(number) {
+                assert!(
                     counts && row.fate != Fate::Uncommitted,
                     "{number} has committed: {row:?}"
-                ),
-                false => assert!(
+                )
+            } else {
+                assert!(
                     !counts || row.fate != Fate::Acknowledged,
                     "{number} is lost: {row:?}"
-                ),
+                )
             }
         }
     }

@@ -86,9 +86,10 @@ impl Running {
     /// Does one atomic step, unless a crash or a failover has aborted the statement.
     fn step<T>(&self, step: impl FnOnce(&mut Server) -> T) -> Outcome<T> {
         let mut server = self.database.lock();
-        match server.boots == self.boots {
-            true => Ok(step(&mut server)),
-            false => broken(),
+        if server.boots == self.boots {
+            Ok(step(&mut server))
+        } else {
+            broken()
         }
     }
 
@@ -130,9 +131,10 @@ impl Running {
             server
                 .locks
                 .extend((flaw != Some(Flaw::NoLock)).then_some(after.idx));
-            match server.random.random_bool(server.mishaps / 2.0) {
-                true => server.millis(0..12_000),
-                false => server.millis(0..2),
+            if server.random.random_bool(server.mishaps / 2.0) {
+                server.millis(0..12_000)
+            } else {
+                server.millis(0..2)
             }
         })?;
         sleep(stall.unwrap_or(gap)).await;
@@ -187,9 +189,10 @@ impl Session {
     async fn arrive(&self) -> Outcome<bool> {
         self.wire.travel().await;
         let server = &mut *self.wire.database.lock();
-        match server.disconnects == self.disconnects && now() >= server.down_until {
-            true => Ok(server.random.random_bool(server.mishaps)),
-            false => broken(),
+        if server.disconnects == self.disconnects && now() >= server.down_until {
+            Ok(server.random.random_bool(server.mishaps))
+        } else {
+            broken()
         }
     }
 
@@ -235,9 +238,10 @@ impl Session {
         if is_silent {
             std::future::pending::<()>().await;
         }
-        let result = match is_lost || delay.is_some() {
-            true => broken(),
-            false => task.await.unwrap(),
+        let result = if is_lost || delay.is_some() {
+            broken()
+        } else {
+            task.await.unwrap()
         };
         self.wire.travel().await;
         result

@@ -207,9 +207,10 @@ impl Agent {
                     holds_local_locks: true,
                 })
             } else {
-                let locks = match work.registers_first {
-                    true => work.row_locks(),
-                    false => database.row_locks(*local),
+                let locks = if work.registers_first {
+                    work.row_locks()
+                } else {
+                    database.row_locks(*local)
                 };
                 Command::RegisterBranch(RegisterBranch {
                     xid: *xid,

@@ -51,9 +51,12 @@ impl Agent {
     pub(super) fn order(&mut self, env: &mut Env, order: &Order) {
         let key: BranchKey = (order.xid, order.branch);
         let is_action = !matches!(order.mode, Mode::At | Mode::Xa);
-        let db_index = env.databases.iter().position(|database| match is_action {
-            true => database.action == order.resource,
-            false => database.resource == order.resource,
+        let db_index = env.databases.iter().position(|database| {
+            if is_action {
+                database.action == order.resource
+            } else {
+                database.resource == order.resource
+            }
         });
         let Some(database) = db_index.filter(|db_index| self.databases.contains(db_index)) else {
             return;

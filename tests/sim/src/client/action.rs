@@ -47,9 +47,10 @@ impl Client {
 
     /// Reports the end of the work, and goes on without waiting for the response.
     pub(super) fn action_worked(&mut self, env: &mut Env, xid: Xid, branch: BranchId, tag: u64) {
-        let (end, result) = match env.random.chance(200) {
-            true => (ActionEnd::Failed, Err(WorkError::Unknown)),
-            false => (ActionEnd::Succeeded(tag.to_le_bytes()[..].into()), Ok(())),
+        let (end, result) = if env.random.chance(200) {
+            (ActionEnd::Failed, Err(WorkError::Unknown))
+        } else {
+            (ActionEnd::Succeeded(tag.to_le_bytes()[..].into()), Ok(()))
         };
         env.note(self.me().address, Some(xid), || {
             format!("ends the action of branch {}: {end:?}", branch.0)

@@ -41,9 +41,10 @@ impl Client {
         env.note(self.me().address, Some(asking.xid), || {
             format!("runs call {}; writes: {writes}", asking.call)
         });
-        match writes {
-            true => env.observe(&Observation::CallWrote(asking)),
-            false => env.ask(self.me(), 0, Request::ReleaseCall(asking)),
+        if writes {
+            env.observe(&Observation::CallWrote(asking))
+        } else {
+            env.ask(self.me(), 0, Request::ReleaseCall(asking))
         }
     }
 }

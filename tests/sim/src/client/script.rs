@@ -72,18 +72,21 @@ impl Script {
         let random = &mut env.random;
         let mut steps = Vec::new();
         // Most transactions have no 3PC, TCC or XA branches, and some consist mostly of them.
-        let promises = match crowded {
-            true => 0,
-            false => *random.pick(&[0, 0, 0, 300, 800]).unwrap_or(&0),
+        let promises = if crowded {
+            0
+        } else {
+            *random.pick(&[0, 0, 0, 300, 800]).unwrap_or(&0)
         };
         // A fifth of the transactions use held sessions, mostly beside branches of other modes.
-        let holds = match !crowded && random.chance(200) {
-            true => *random.pick(&[500, 700, 1_000]).unwrap_or(&0),
-            false => 0,
+        let holds = if !crowded && random.chance(200) {
+            *random.pick(&[500, 700, 1_000]).unwrap_or(&0)
+        } else {
+            0
         };
-        let actions = match !crowded && random.chance(150) {
-            true => 700,
-            false => 0,
+        let actions = if !crowded && random.chance(150) {
+            700
+        } else {
+            0
         };
         for _ in 0..random.between(1, 3) + u64::from(holds > 0) {
             let parts = if random.chance(250) { 2 } else { 1 };

@@ -63,9 +63,10 @@ impl Script {
             if env.random.chance(300) {
                 steps.push(Step::Pause(env.random.between(1, 1_500)));
             }
-            let inside = match depth == 0 && env.random.chance(200) {
-                true => Self::draw_lock(env, depth + 1),
-                false => Self::draw(env, depth),
+            let inside = if depth == 0 && env.random.chance(200) {
+                Self::draw_lock(env, depth + 1)
+            } else {
+                Self::draw(env, depth)
             };
             steps.push(Step::Nested(Box::new(inside)));
             if env.random.chance(500) {

@@ -81,9 +81,10 @@ impl ActionsFollowDecision {
         };
         if order.action == Action::Commit {
             let result = known.end.as_ref().and_then(ActionEnd::result);
-            return match result.is_some() && sent.end == known.end {
-                true => Ok(()),
-                false => Err(wrong(order, "its work has not succeeded with that result")),
+            return if result.is_some() && sent.end == known.end {
+                Ok(())
+            } else {
+                Err(wrong(order, "its work has not succeeded with that result"))
             };
         }
         if known.end.is_none() && facts.witness.now() < known.runs_until {

@@ -55,14 +55,13 @@ impl Invariant for HeldWorkKept {
                 self.volatile.remove(&(xid, branch));
                 let transaction = facts.witness.transaction(xid);
                 let mut held = transaction.into_iter().flat_map(|t| t.held());
-                match to == Phase::Prepared
-                    && held.any(|h| h.branch() == branch && h.commits_last())
-                {
-                    true => Err(format!(
+                if to == Phase::Prepared && held.any(|h| h.branch() == branch && h.commits_last()) {
+                    Err(format!(
                         "{xid}: branch {} commits last, but is prepared",
                         branch.0
-                    )),
-                    false => Ok(()),
+                    ))
+                } else {
+                    Ok(())
                 }
             }
             Observation::Applied(step) => step.effects.iter().try_for_each(|effect| match effect {

@@ -100,9 +100,10 @@ async fn fill_charts(shop: &Shop) -> Result<()> {
     let start = accede_tests::clock::now();
     while start.elapsed() < Duration::from_secs(40) {
         let tx = shop.begin("place-order").await?;
-        match rand::random_ratio(1, 50) {
-            true => drop(tx.rollback("sold out").await?),
-            false => drop(tx.commit().await?),
+        if rand::random_ratio(1, 50) {
+            tx.rollback("sold out").await?;
+        } else {
+            tx.commit().await?;
         }
     }
     Ok(())

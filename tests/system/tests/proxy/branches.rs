@@ -328,9 +328,10 @@ async fn statements_that_cannot_be_undone_are_refused_without_effect() -> Result
             let mut client = proxy.client_in(f.begin().await?).await?;
             let mut answer = String::new();
             for sql in *statements {
-                answer = match is_simple || sql.starts_with("BEGIN;") {
-                    true => client.run(sql).await?,
-                    false => client.pipeline(&[sql]).answer().await?,
+                answer = if is_simple || sql.starts_with("BEGIN;") {
+                    client.run(sql).await?
+                } else {
+                    client.pipeline(&[sql]).answer().await?
                 };
             }
             assert_eq!(answer, *expected, "{statements:?}: {}", client.error);

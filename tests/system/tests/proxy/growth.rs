@@ -41,9 +41,10 @@ async fn branches_and_ordinary_writes_do_not_read_pg_locks() -> Result<()> {
             until(async || {
                 let before = f.number("nextval('scans')").await?;
                 let xid = f.begin().await?;
-                match is_branch {
-                    true => client.set(xid).await?,
-                    false => client.ok(&["SET accede.xid = 'local'"]).await?,
+                if is_branch {
+                    client.set(xid).await?
+                } else {
+                    client.ok(&["SET accede.xid = 'local'"]).await?
                 }
                 client.ok(&[TAKE, "BEGIN", TAKE, "COMMIT"]).await?;
                 ensure!(f.commit(xid).await? == Status::Committed);

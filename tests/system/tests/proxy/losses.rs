@@ -89,9 +89,10 @@ async fn play(f: &Fixture, proxy: &Proxy, case: &Case, is_extended: bool) -> Res
     let xid = f.begin().await?;
     let (mut client, mut answer) = (proxy.client_in(xid).await?, String::new());
     for sql in *statements {
-        answer = match is_extended && !sql.contains("; INSERT") {
-            true => client.parse("", sql).execute("").sync().answer().await?,
-            false => client.run(sql).await?,
+        answer = if is_extended && !sql.contains("; INSERT") {
+            client.parse("", sql).execute("").sync().answer().await?
+        } else {
+            client.run(sql).await?
         };
     }
     ensure!(answer.contains(expected), "{answer}");

@@ -44,9 +44,10 @@ async fn a_message_waits_for_the_decision_even_if_its_branch_writes_nothing_else
         // relay must have skipped the first message, which waits for the decision.
         proxy.marked_client().await?.ok(&[PUBLISH]).await?;
         only_waiting(&f, Some(xid)).await?;
-        match commits {
-            true => assert_eq!(f.commit(xid).await?, Status::Committed),
-            false => f.roll_back(xid).await?,
+        if commits {
+            assert_eq!(f.commit(xid).await?, Status::Committed)
+        } else {
+            f.roll_back(xid).await?
         }
         only_waiting(&f, None).await?;
     }

@@ -129,9 +129,10 @@ impl Shop {
                 let (host, _) = self.server.base_url.rsplit_once(':').context("no port")?;
                 let url = format!("{host}:{}/shop", proxy.port);
                 self.proxies.push(proxy);
-                match self.is_postgres() {
-                    true => Service::PostgresProxy(url),
-                    false => Service::MariaDbProxy(url),
+                if self.is_postgres() {
+                    Service::PostgresProxy(url)
+                } else {
+                    Service::MariaDbProxy(url)
                 }
             }
         };
@@ -170,9 +171,10 @@ impl Shop {
             let order = application.order(seed as usize * CLIENTS + number, &mut random);
             let (client, service) = (client.clone(), service.clone());
             orders.spawn(async move {
-                match has_retries {
-                    true => place_again(&client, &service, &order).await?,
-                    false => place(&client, &service, &order).await?,
+                if has_retries {
+                    place_again(&client, &service, &order).await?
+                } else {
+                    place(&client, &service, &order).await?
                 }
                 anyhow::Ok(order)
             });

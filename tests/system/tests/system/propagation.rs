@@ -90,17 +90,19 @@ impl Service {
                 ..AgentLimits::default()
             })
             .sqlite(name, &database);
-        let agent = match strict {
-            true => agent.require_transaction().start().await?,
-            false => agent.start().await?,
+        let agent = if strict {
+            agent.require_transaction().start().await?
+        } else {
+            agent.start().await?
         };
         let pool = agent.sqlite_pool(name)?;
         sqlx::raw_sql("CREATE TABLE thing (id INTEGER PRIMARY KEY, count INTEGER NOT NULL); INSERT INTO thing VALUES (1, 100)")
             .execute(pool.plain())
             .await?;
-        let app = match strict {
-            true => strict_app(),
-            false => app().layer(IncomingXidLayer),
+        let app = if strict {
+            strict_app()
+        } else {
+            app().layer(IncomingXidLayer)
         };
         let app = app.route("/forgotten", post(take)).with_state(pool);
         let listener = tokio::net::TcpListener::bind(SocketAddr::from(([127, 0, 0, 1], 0))).await?;
@@ -145,9 +147,10 @@ struct Front {
 
 impl Front {
     async fn start(coordinator: &str, folder: &Path, strict: bool) -> anyhow::Result<Self> {
-        let [rooms, wallet] = match strict {
-            true => ["strict-rooms", "strict-wallet"],
-            false => ["rooms", "wallet"],
+        let [rooms, wallet] = if strict {
+            ["strict-rooms", "strict-wallet"]
+        } else {
+            ["rooms", "wallet"]
         };
         Ok(Self {
             transactions: TransactionClient::connect(coordinator).await?,

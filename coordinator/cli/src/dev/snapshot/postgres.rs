@@ -29,12 +29,13 @@ pub(super) async fn digests(session: &mut Session) -> Result<Vec<Vec<String>>, S
     let hidden = tables.iter().filter(|table| table[1] != "t");
     let hidden: Vec<_> = hidden.map(|table| &*table[0]).collect();
     let queries: Vec<_> = tables.iter().map(|table| &*table[2]).collect();
-    match hidden.is_empty() {
-        true => session.rows(&queries.join(";")).await.map_err(String::from),
-        false => Err(format!(
+    if hidden.is_empty() {
+        session.rows(&queries.join(";")).await.map_err(String::from)
+    } else {
+        Err(format!(
             "the role in its URL cannot read all rows of {}; use a superuser, or give the role \
-             USAGE on the schema, SELECT, and BYPASSRLS for row-level security",
+         USAGE on the schema, SELECT, and BYPASSRLS for row-level security",
             hidden.join(", ")
-        )),
+        ))
     }
 }

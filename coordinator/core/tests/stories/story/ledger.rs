@@ -325,12 +325,13 @@ impl Ledger {
             !self.holds(lock_request.xid, resource, &lock.key)
                 && earlier.any(|w| w.is_before(resource, lock))
         });
-        match blocked {
-            true => Ok(()),
-            false => Err(format!(
+        if blocked {
+            Ok(())
+        } else {
+            Err(format!(
                 "{} waits for nothing",
                 name_of(lock_request.request.sequence)
-            )),
+            ))
         }
     }
 
@@ -443,9 +444,10 @@ impl Ledger {
             _ if is_last => return Err(format!("{xid} {branch} commits last, but must prepare")),
             _ => Status::Active,
         };
-        match order.mode == Mode::Xa && status == Some(wanted) {
-            true => Ok(()),
-            false => Err(format!("{xid} {branch} is ordered to {:?}", order.action)),
+        if order.mode == Mode::Xa && status == Some(wanted) {
+            Ok(())
+        } else {
+            Err(format!("{xid} {branch} is ordered to {:?}", order.action))
         }
     }
 
@@ -465,9 +467,10 @@ impl Ledger {
         let step = saga.and_then(|saga| saga.step_of(order.branch));
         let saga = saga.zip(step).ok_or("a step of no saga is run")?;
         let done = |at: &u16| saga.0.steps()[usize::from(*at)].result().is_some();
-        match saga.1.after().iter().all(done) {
-            true => Ok(()),
-            false => Err(format!("the step {xid} {branch} is run too early")),
+        if saga.1.after().iter().all(done) {
+            Ok(())
+        } else {
+            Err(format!("the step {xid} {branch} is run too early"))
         }
     }
 

@@ -30,9 +30,12 @@ fn killed_single_node_refuses_a_damaged_last_write_and_leaves_it_unchanged() {
     let flips = write.clone().map(|at| (at, false));
     for (at, zeroes_the_rest) in flips.chain((4096..write.end).step_by(8).map(|at| (at, true))) {
         let (fs, _) = filled(1, 6, 24);
-        fs.damage(&segment(1), |content| match zeroes_the_rest {
-            true => content[at..].fill(0),
-            false => content[at] ^= 1,
+        fs.damage(&segment(1), |content| {
+            if zeroes_the_rest {
+                content[at..].fill(0)
+            } else {
+                content[at] ^= 1
+            }
         })
         .unwrap();
         let before = fs::read_file(&fs, &segment(1)).unwrap();

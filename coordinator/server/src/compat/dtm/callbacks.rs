@@ -105,9 +105,10 @@ impl Call {
     fn webhook_id(&self) -> String {
         const ENCODED: &AsciiSet = &CONTROLS.add(b' ').add(b'.').add(b'%');
         let id = self.parameters().map(|(_, value)| value).join("-");
-        match id.is_ascii() && id.trim() == id {
-            true => id,
-            false => utf8_percent_encode(&id, ENCODED).to_string(),
+        if id.is_ascii() && id.trim() == id {
+            id
+        } else {
+            utf8_percent_encode(&id, ENCODED).to_string()
         }
     }
 

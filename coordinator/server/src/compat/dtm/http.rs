@@ -214,10 +214,11 @@ fn refuse_browser(headers: &HeaderMap) -> super::Result {
     let has_language = headers
         .get(ACCEPT_LANGUAGE)
         .is_some_and(|language| language != "*");
-    match has_language || headers.contains_key("sec-fetch-site") || headers.contains_key(REFERER) {
-        true => Err(Error::Invalid(
+    if has_language || headers.contains_key("sec-fetch-site") || headers.contains_key(REFERER) {
+        Err(Error::Invalid(
             "a browser may not change topics; use curl or an SDK".to_owned(),
-        )),
-        false => Ok(()),
+        ))
+    } else {
+        Ok(())
     }
 }

@@ -33,12 +33,13 @@ impl Services {
     pub(crate) fn read(entries: &[String]) -> Result<Self, String> {
         let entry = |text: &String| {
             let (prefix, hosts) = text.rsplit_once('=').unwrap_or_default();
-            match prefix.contains("://") && hosts.split(',').all(has_port) {
-                true => Ok((prefix.trim_end_matches('/').to_owned(), hosts.to_owned())),
-                false => Err(format!(
+            if prefix.contains("://") && hosts.split(',').all(has_port) {
+                Ok((prefix.trim_end_matches('/').to_owned(), hosts.to_owned()))
+            } else {
+                Err(format!(
                     "{:?} is not of the form SCHEME://NAME=HOST:PORT,HOST:PORT",
                     accede_proto::secret::redact(text)
-                )),
+                ))
             }
         };
         let mut mapped: Vec<_> = entries.iter().map(entry).collect::<Result<_, _>>()?;

@@ -64,11 +64,12 @@ impl DtmService {
         let all: Vec<_> = of_topic
             .filter_map(|(_, name, _)| Some((name.clone(), state.url_of(name)?.to_string())))
             .collect();
-        match all.is_empty() {
-            true => Err(Error::Invalid(format!(
+        if all.is_empty() {
+            Err(Error::Invalid(format!(
                 "topic {topic:.128} has no subscriber; subscribe first"
-            ))),
-            false => Ok(all),
+            )))
+        } else {
+            Ok(all)
         }
     }
 

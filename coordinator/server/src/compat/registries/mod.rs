@@ -56,9 +56,10 @@ impl Registries {
         for (key, url) in seata.chain(config.dtm_registry.iter().map(|url| ("dtm_registry", url))) {
             // A password may contain any character, so only the scheme of a URL with an `@` is
             // shown.
-            let shown = match url.contains('@') {
-                true => format!("{}:…", url.split([':', '@']).next().unwrap_or_default()),
-                false => url.split('?').next().unwrap_or_default().to_owned(),
+            let shown = if url.contains('@') {
+                format!("{}:…", url.split([':', '@']).next().unwrap_or_default())
+            } else {
+                url.split('?').next().unwrap_or_default().to_owned()
             };
             let added = all.add(config, key, url);
             added.map_err(|reason| setting(key, &shown, reason))?;

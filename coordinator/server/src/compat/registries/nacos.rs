@@ -154,9 +154,10 @@ impl Nacos {
     /// version after any failure. A missing API shows as 404, 410, 500 or 501, or as whatever a
     /// gateway makes of it, and the server may be upgraded at any time.
     async fn call_either(&self, action: Action, own: &Address) -> Result<bool> {
-        let order = match self.prefers_v1.load(Relaxed) {
-            true => [Api::V1, Api::V3],
-            false => [Api::V3, Api::V1],
+        let order = if self.prefers_v1.load(Relaxed) {
+            [Api::V1, Api::V3]
+        } else {
+            [Api::V3, Api::V1]
         };
         let (mut v1, mut v3) = (String::new(), String::new());
         for api in order {
@@ -171,9 +172,10 @@ impl Nacos {
         }
         // Log in again next time, because a gateway may not pass on that the token has expired.
         *self.remote.token.lock() = None;
-        Err(match v1 == v3 {
-            true => v1.into(),
-            false => format!("with version 3 of its API, {v3}; with version 1, {v1}").into(),
+        Err(if v1 == v3 {
+            v1.into()
+        } else {
+            format!("with version 3 of its API, {v3}; with version 1, {v1}").into()
         })
     }
 }

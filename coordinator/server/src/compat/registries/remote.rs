@@ -72,16 +72,18 @@ impl Response {
     /// Requires exactly this status and body, because a login page or another server may also
     /// return 200.
     pub(super) fn require(&self, status: StatusCode, body: &str) -> Result {
-        match self.success()? == body.as_bytes() && self.0 == status {
-            true => Ok(()),
-            false => Err(self.foreign()),
+        if self.success()? == body.as_bytes() && self.0 == status {
+            Ok(())
+        } else {
+            Err(self.foreign())
         }
     }
 
     fn success(&self) -> Result<&[u8]> {
-        match self.0.is_success() {
-            true => Ok(self.1.trim_ascii()),
-            false => Err(self.shown().into()),
+        if self.0.is_success() {
+            Ok(self.1.trim_ascii())
+        } else {
+            Err(self.shown().into())
         }
     }
 

@@ -238,9 +238,10 @@ impl Peer {
                 keys.push(key.as_bytes().into());
             }
         }
-        let what = match room < MAX_SEATA_LOCK_BYTES && config.store.is_none() {
-            true => "the total size of the rows' keys (in bytes, limited by segment_bytes)",
-            false => "the total size of the rows' keys (in bytes)",
+        let what = if room < MAX_SEATA_LOCK_BYTES && config.store.is_none() {
+            "the total size of the rows' keys (in bytes, limited by segment_bytes)"
+        } else {
+            "the total size of the rows' keys (in bytes)"
         };
         at_most(what, bytes, MAX_SEATA_LOCK_BYTES.min(room))?;
         keys.sort_unstable();

@@ -146,9 +146,12 @@ fn is_plain(xid: &str) -> bool {
 }
 
 fn xid_text(bits: u64, is_plain: bool) -> String {
-    let spell = |xid: accede_proto::Xid| match is_plain {
-        true => xid.to_string(),
-        false => xid.to_seata(),
+    let spell = |xid: accede_proto::Xid| {
+        if is_plain {
+            xid.to_string()
+        } else {
+            xid.to_seata()
+        }
     };
     accede_proto::Xid::from_u64(bits)
         .map(spell)

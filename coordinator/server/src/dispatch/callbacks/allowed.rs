@@ -111,9 +111,10 @@ impl Allowed {
     /// misspelled.
     pub(crate) fn overlapping(&self, text: &str) -> Result<Url, String> {
         let url = prefix(text)?;
-        match self.covers(&url) || self.prefixes.iter().any(|allowed| is_below(allowed, &url)) {
-            true => Ok(url),
-            false => Err(format!("{text:?} matches no prefix in saga_callbacks")),
+        if self.covers(&url) || self.prefixes.iter().any(|allowed| is_below(allowed, &url)) {
+            Ok(url)
+        } else {
+            Err(format!("{text:?} matches no prefix in saga_callbacks"))
         }
     }
 

@@ -42,16 +42,18 @@ pub(super) async fn call(connector: Connector, call: &Call<'_>) -> CallResult {
         Ok(channel) => channel,
         Err(error) => return call.unreachable(&reason(&error)),
     };
-    let most = match call.runs() {
-        true => core_limits::MAX_STEP_RESULT_BYTES + ENVELOPE_BYTES,
+    let most = if call.runs() {
+        core_limits::MAX_STEP_RESULT_BYTES + ENVELOPE_BYTES
+    } else {
         // The result of a compensation is ignored, so it may exceed the size limit for a step's
         // result.
-        false => MESSAGE_BYTES,
+        MESSAGE_BYTES
     };
     let mut client = SagaStepClient::new(channel).max_decoding_message_size(most);
-    let direction = match call.runs() {
-        true => Direction::Run,
-        false => Direction::Compensate,
+    let direction = if call.runs() {
+        Direction::Run
+    } else {
+        Direction::Compensate
     };
     let mut request = Request::new(StepCall {
         xid: call.order.xid.get(),

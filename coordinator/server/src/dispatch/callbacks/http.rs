@@ -53,9 +53,10 @@ pub(super) async fn call(pool: &Pool, call: &Call<'_>) -> CallResult {
         .header(USER_AGENT, "accede")
         .header(
             "Idempotency-Key",
-            match call.strict {
-                true => format!("\"{key}\""),
-                false => key,
+            if call.strict {
+                format!("\"{key}\"")
+            } else {
+                key
             },
         )
         .header(callback::ATTEMPT, call.order.attempt.0)
@@ -119,16 +120,14 @@ fn body(call: &Call<'_>) -> Vec<u8> {
         xid: call.order.xid.to_string(),
         branch: call.order.branch.0,
         step: &call.step.name,
-        attempt: match call.strict {
-            true => 1,
-            false => call.order.attempt.0,
-        },
+        attempt: if call.strict { 1 } else { call.order.attempt.0 },
         direction: call.direction(),
         input: json(call.input),
         results: results.map(|r| (&*r.step, json(&r.result))).collect(),
-        result: match call.runs() {
-            true => None,
-            false => call.step.result.as_deref().map(json),
+        result: if call.runs() {
+            None
+        } else {
+            call.step.result.as_deref().map(json)
         },
     };
     serde_json::to_vec(&body).unwrap_or_default()
@@ -196,12 +195,13 @@ fn read(call: &Call<'_>, response: Response<Result<Bytes, BoxError>>) -> CallRes
 /// Adds a hint about the `saga_callbacks_strict` setting to the description of a failed retry,
 /// because some services require the same request body in all attempts.
 fn with_hint(call: &Call<'_>, description: String) -> String {
-    match call.strict || call.unanswered.is_none() {
-        true => description,
-        false => format!(
+    if call.strict || call.unanswered.is_none() {
+        description
+    } else {
+        format!(
             "{description}; if the service compares the bodies of retries, add it to the \
-             saga_callbacks_strict setting"
-        ),
+         saga_callbacks_strict setting"
+        )
     }
 }
 

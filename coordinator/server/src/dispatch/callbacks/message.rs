@@ -103,9 +103,10 @@ impl Callbacks {
             .read()
             .transaction(order.xid)
             .is_some_and(|known| known.name().starts_with(QUESTIONS));
-        let answered = match is_half {
-            true => timeout(limit, self.check_back(context, url, &order.payload)).await,
-            false => timeout(limit, self.send(order, url)).await,
+        let answered = if is_half {
+            timeout(limit, self.check_back(context, url, &order.payload)).await
+        } else {
+            timeout(limit, self.send(order, url)).await
         };
         answered.map_err(|_| {
             DeliveryError::Failed(format!("{} did not respond within {limit:?}", origin(url)))

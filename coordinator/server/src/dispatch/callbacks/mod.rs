@@ -158,9 +158,10 @@ impl Call<'_> {
 
     /// A failure that no retry can fix. A step is refused, and a compensation becomes stuck.
     fn definite_failure(&self, why: String) -> CallResult {
-        let outcome = match self.runs() {
-            true => Outcome::Refused(problem(why)),
-            false => Outcome::Stuck(problem(why)),
+        let outcome = if self.runs() {
+            Outcome::Refused(problem(why))
+        } else {
+            Outcome::Stuck(problem(why))
         };
         outcome.into()
     }
@@ -192,9 +193,10 @@ impl Call<'_> {
     /// The outcome when the service is down. A step uses up an attempt, but a compensation is
     /// retried indefinitely.
     fn outage(&self, why: String) -> Outcome {
-        match self.runs() {
-            true => Outcome::Failed(problem(why)),
-            false => Outcome::Unavailable(problem(why)),
+        if self.runs() {
+            Outcome::Failed(problem(why))
+        } else {
+            Outcome::Unavailable(problem(why))
         }
     }
 }

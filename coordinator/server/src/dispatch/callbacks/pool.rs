@@ -112,9 +112,12 @@ impl Pool {
             if body.is_ok() {
                 self.idle.lock().put(host, connection);
             }
-            let body = body.map_err(|error| match error.is::<LengthLimitError>() {
-                true => TooLong(most_bytes).into(),
-                false => error,
+            let body = body.map_err(|error| {
+                if error.is::<LengthLimitError>() {
+                    TooLong(most_bytes).into()
+                } else {
+                    error
+                }
             });
             return Ok(Response::from_parts(head, body.map(|all| all.to_bytes())));
         }

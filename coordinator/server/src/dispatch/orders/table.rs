@@ -114,9 +114,12 @@ impl Table {
 
     /// Sends an order to the best agent that has capacity, or leaves it waiting.
     pub(super) fn send(&mut self, key: Key) -> Sending {
-        let may_return = |open: &Open| match open.order.held {
-            true => self.holder_may_return(&open.order),
-            false => clock::now().duration_since(open.since) < OWN_AGENT_WAIT,
+        let may_return = |open: &Open| {
+            if open.order.held {
+                self.holder_may_return(&open.order)
+            } else {
+                clock::now().duration_since(open.since) < OWN_AGENT_WAIT
+            }
         };
         let Some(open) = self.open.get(&key).filter(|open| !open.is_given_up) else {
             return Sending::Sent;

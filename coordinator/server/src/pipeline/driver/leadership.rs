@@ -70,9 +70,10 @@ impl Driver {
         let is_rewound = self.context.state.read().is_rewound();
         self.context.queue.set_rewound(is_rewound);
         self.context.set_leader_epoch(Some(epoch));
-        let owed = match is_rewound {
-            true => Vec::new(),
-            false => self.context.state.read().resume(),
+        let owed = if is_rewound {
+            Vec::new()
+        } else {
+            self.context.state.read().resume()
         };
         tracing::info!(
             epoch = epoch.0,

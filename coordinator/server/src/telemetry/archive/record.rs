@@ -116,9 +116,10 @@ fn record(transaction: &Transaction, ended_wall: Option<WallTime>, shortened: bo
             .iter()
             .map(|branch| branch_record(branch, shortened))
             .collect(),
-        repairs: match shortened {
-            true => Vec::new(),
-            false => transaction.repairs().iter().map(repair).collect(),
+        repairs: if shortened {
+            Vec::new()
+        } else {
+            transaction.repairs().iter().map(repair).collect()
         },
         shortened,
     }

@@ -46,9 +46,10 @@ pub(crate) fn end(wire: &EndActionRequest) -> Checked<EndAction> {
     Ok(EndAction {
         xid: xid(wire.xid)?,
         branch: branch(wire.branch)?,
-        end: match wire.failed {
-            true => ActionEnd::Failed,
-            false => ActionEnd::Succeeded(json(what, &wire.result, limit)?),
+        end: if wire.failed {
+            ActionEnd::Failed
+        } else {
+            ActionEnd::Succeeded(json(what, &wire.result, limit)?)
         },
     })
 }

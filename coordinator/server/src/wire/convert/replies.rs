@@ -66,9 +66,10 @@ pub(crate) fn reason(reason: &RollBackReason) -> v1::RollBackReason {
         }
         RollBackReason::LocalCommitUnknown(branch, said) => (
             // The state machine has one command for both.
-            match said.starts_with(accede_proto::LOST_WRITES) {
-                true => Code::BranchFailed,
-                false => Code::LocalCommitUnknown,
+            if said.starts_with(accede_proto::LOST_WRITES) {
+                Code::BranchFailed
+            } else {
+                Code::LocalCommitUnknown
             },
             format!("branch {}: {said}", branch.0),
         ),

@@ -20,9 +20,10 @@ const ORDER_TIMEOUT_MS: u32 = 6_000;
 
 /// Waits until the coordinator knows of this many local commits. A held session reports none.
 async fn until_reported(shop: &Shop, xid: &str, steps: u32) -> Result<()> {
-    match shop.is_held() {
-        true => Ok(()),
-        false => shop.operator.until_done(xid, steps).await,
+    if shop.is_held() {
+        Ok(())
+    } else {
+        shop.operator.until_done(xid, steps).await
     }
 }
 

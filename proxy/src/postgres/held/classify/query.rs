@@ -24,9 +24,10 @@ const NOT_SIMPLE: &str =
 /// Reads a statement that neither writes nor locks. `text` is its own. `only_reads` means that it is a
 /// SELECT that calls no unknown function.
 pub(super) fn read(tokens: Tokens<'_>, text: &str, only_reads: bool) -> Option<Query> {
-    let tokens = match tokens.is(0, "declare") {
-        true => tokens.from(tokens.find("for")? + 1),
-        false => tokens,
+    let tokens = if tokens.is(0, "declare") {
+        tokens.from(tokens.find("for")? + 1)
+    } else {
+        tokens
     };
     if !tokens.is(0, "select with") && !tokens.is_symbol(0, "(") {
         return None;

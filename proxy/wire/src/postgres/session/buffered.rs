@@ -48,9 +48,10 @@ impl<R> Session<R> {
             DATA_ROW | COMMAND_COMPLETE | PORTAL_SUSPENDED | ERROR_RESPONSE
         );
         let is_uncertain = transaction.is_wrapped || !transaction.doubts.is_empty();
-        let max_bytes = match transaction.has_changes {
-            true => limits::HELD_BYTES,
-            false => limits::BUFFERED_BYTES,
+        let max_bytes = if transaction.has_changes {
+            limits::HELD_BYTES
+        } else {
+            limits::BUFFERED_BYTES
         };
         let size = HEADER_BYTES + length;
         if tag == COPY_IN_RESPONSE || self.buffered.bytes.len() + size > max_bytes {

@@ -361,16 +361,20 @@ impl<R: Rules> Session<R> {
     fn inspect(&self, header: Header) -> Option<(Statement, Option<Change>)> {
         let is_read_whole = matches!(header.tag, QUERY | PARSE) && self.is_involved();
         let is_too_long = is_read_whole && header.length > limits::MAX_STATEMENT_BYTES;
-        let most = match is_read_whole && !is_too_long {
-            true => header.length,
-            false => limits::HEAD_BYTES,
+        let most = if is_read_whole && !is_too_long {
+            header.length
+        } else {
+            limits::HEAD_BYTES
         };
         let body = header.body(&self.io.from_client, most)?;
         let (first, rest) = string(body);
         // `text` is the rest of the message, from the start of the statement.
-        let classify = |text: &[u8]| match is_too_long {
-            true => Statement::HiddenEnd(limits::too_long(header.length)),
-            false => self.classify(text),
+        let classify = |text: &[u8]| {
+            if is_too_long {
+                Statement::HiddenEnd(limits::too_long(header.length))
+            } else {
+                self.classify(text)
+            }
         };
         let named = |space, name, statement: Statement| {
             let change = self.names.change(space, name, &statement);
@@ -481,9 +485,10 @@ impl<R: Rules> Session<R> {
             .rules
             .enter(has_run.then_some(transaction.joined), scope);
         for (number, request) in (1..).zip(&requests) {
-            let effect = match number == requests.len() {
-                true => Effect::Joined(scope),
-                false => Effect::None,
+            let effect = if number == requests.len() {
+                Effect::Joined(scope)
+            } else {
+                Effect::None
             };
             self.send_statement(request, &owner, effect);
         }

@@ -88,9 +88,10 @@ impl<R> Session<R> {
 
     /// Answers the client in place of the server.
     pub(super) fn reply(&mut self, tag: u8, parts: &[&[u8]]) {
-        let output = match self.buffered.is_empty() {
-            true => &mut self.io.to_client,
-            false => &mut self.buffered.bytes,
+        let output = if self.buffered.is_empty() {
+            &mut self.io.to_client
+        } else {
+            &mut self.buffered.bytes
         };
         message::write(output, tag, parts);
     }
@@ -121,12 +122,11 @@ impl<R: Rules> Session<R> {
         }
         // Longer texts without parameters may contain literal values, so they are not reused.
         let recurs = !parameters.is_empty() || sql.len() <= COMMAND_BYTES;
-        let name = match recurs && self.rules.keeps_statements() {
-            true => self.prepare(sql, owner),
-            false => {
-                self.send_parse(NAME, (sql.as_bytes(), NONE), owner);
-                NAME.to_vec()
-            }
+        let name = if recurs && self.rules.keeps_statements() {
+            self.prepare(sql, owner)
+        } else {
+            self.send_parse(NAME, (sql.as_bytes(), NONE), owner);
+            NAME.to_vec()
         };
         self.send_execute(&name, &values, owner, effect);
     }

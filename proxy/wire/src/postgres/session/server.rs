@@ -21,9 +21,10 @@ impl<R: Rules> Session<R> {
     /// Handles the next message. Returns false if it has not arrived.
     pub(super) fn next_from_server(&mut self) -> Result<bool, ErrorResponse> {
         let io = &mut self.io;
-        let output = match self.buffered.is_empty() {
-            true => &mut io.to_client,
-            false => &mut self.buffered.bytes,
+        let output = if self.buffered.is_empty() {
+            &mut io.to_client
+        } else {
+            &mut self.buffered.bytes
         };
         if !self.server_rest.stream(&mut io.from_server, output) {
             return Ok(false);
@@ -328,9 +329,10 @@ impl<R: Rules> Session<R> {
         let is_complete = completes(sent.tag, tag);
         // A Query ends with ReadyForQuery even if it fails, so a command tag marks its success.
         // After a COPY's tag, the same Query may still start another COPY.
-        let has_succeeded = match ends_with_ready(sent.tag) {
-            true => tag == COMMAND_COMPLETE && !sent.may_copy(),
-            false => is_complete,
+        let has_succeeded = if ends_with_ready(sent.tag) {
+            tag == COMMAND_COMPLETE && !sent.may_copy()
+        } else {
+            is_complete
         };
         if has_succeeded {
             let created = sent.creates.take().filter(|_| !self.buffered.is_empty());

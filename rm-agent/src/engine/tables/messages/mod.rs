@@ -122,9 +122,12 @@ pub(crate) fn missing<DB: OwnTables>(
     table: &'static str,
     doing: &'static str,
 ) -> impl FnOnce(sqlx::Error) -> Error {
-    move |error| match DB::is_no_table(&error) {
-        true => no_table(table),
-        false => Error::database(doing)(error),
+    move |error| {
+        if DB::is_no_table(&error) {
+            no_table(table)
+        } else {
+            Error::database(doing)(error)
+        }
     }
 }
 

@@ -203,9 +203,10 @@ pub(crate) async fn repair_messages<DB: InboxTables>(
     repair: &Repair,
 ) -> sqlx::Result<()> {
     let subscription = &found.subscription;
-    let (table, reset) = match subscription.is_empty() {
-        true => ("accede_outbox", "problem = NULL".to_owned()),
-        false => ("accede_parked", format!("failures = 0, due = {}", DB::NOW)),
+    let (table, reset) = if subscription.is_empty() {
+        ("accede_outbox", "problem = NULL".to_owned())
+    } else {
+        ("accede_parked", format!("failures = 0, due = {}", DB::NOW))
     };
     let row = find_listed_row(pool, table, found).await?.matches::<DB>();
     let Repair::Drop {

@@ -172,9 +172,10 @@ impl Script {
     /// The SQL that restores the initial rows. Whether `sql_safe_updates` rejects a join depends on
     /// its plan, so with that setting both databases also need the same statistics.
     pub(super) fn reset(&self) -> String {
-        match self.settings.contains("sql_safe_updates = true") {
-            true => format!("{RESET}; ANALYZE TABLE {}", TABLES.join(", ")),
-            false => RESET.to_owned(),
+        if self.settings.contains("sql_safe_updates = true") {
+            format!("{RESET}; ANALYZE TABLE {}", TABLES.join(", "))
+        } else {
+            RESET.to_owned()
         }
     }
 
@@ -189,9 +190,10 @@ impl Script {
 
     /// Applies a migration, or reverts the previous one.
     pub(super) fn migrate(&mut self, random: &mut Random) -> &'static str {
-        let choices = match self.on == On::MariaDb && random.once_in(2) {
-            true => MIGRATIONS_ON_MARIADB,
-            false => MIGRATIONS,
+        let choices = if self.on == On::MariaDb && random.once_in(2) {
+            MIGRATIONS_ON_MARIADB
+        } else {
+            MIGRATIONS
         };
         self.revert()
             .unwrap_or_else(|| self.applied.insert(*random.pick(choices))[0])
@@ -223,9 +225,10 @@ impl Script {
         }
         for number in 0..1 + random.below(3) {
             if number == 0 || random.once_in(3) {
-                steps.push(Step::Second(match random.once_in(4) {
-                    true => fill("UPDATE orders SET total = 15 WHERE id = #", "", random),
-                    false => self.payment(random),
+                steps.push(Step::Second(if random.once_in(4) {
+                    fill("UPDATE orders SET total = 15 WHERE id = #", "", random)
+                } else {
+                    self.payment(random)
                 }));
             }
             // SQLite has one writer at a time.

@@ -151,9 +151,10 @@ fn code(error: &sqlx::Error) -> String {
 
 fn statement<DB: TestDatabase>(sql: &str, is_prepared: bool) -> Statement<DB> {
     let text = AssertSqlSafe(sql.to_owned()).into_sql_str();
-    let taken = match is_prepared && !sql.contains("; INSERT") {
-        true => Statement::take(sqlx::query::<DB>(text)),
-        false => Statement::take(sqlx::raw_sql(text)),
+    let taken = if is_prepared && !sql.contains("; INSERT") {
+        Statement::take(sqlx::query::<DB>(text))
+    } else {
+        Statement::take(sqlx::raw_sql(text))
     };
     taken.expect("it has no arguments")
 }

@@ -15,9 +15,10 @@ use super::{server, time_zones::DEFINE_ZONE};
 use crate::engine::tests::{proof::prove, random};
 
 fn server_name() -> &'static str {
-    match server::is_mysql() {
-        true => "mysql",
-        false => "mariadb",
+    if server::is_mysql() {
+        "mysql"
+    } else {
+        "mariadb"
     }
 }
 

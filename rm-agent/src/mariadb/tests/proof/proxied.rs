@@ -122,10 +122,31 @@ impl<const AS_TEXT: bool> Proxied<AS_TEXT> {
             self.send(&format!("SET accede.xid = '{xid}'")).await?;
         }
         self.is_lone = statements.len() == 1;
-        match self.is_lone {
-            true => Ok(()),
-            false => self.send("BEGIN").await,
+        if self.is_lone {
+            Ok(())
+        } else {
+            self.send("BEGIN").await
         }
+    }
+
+    /// Without a savepoint, a refused write would roll the global transaction back.
+    async fn run_refused(
+        &mut self,
+        statement: &Statement,
+    ) -> Result<StatementResult<Value>, String> {
+        if self.is_lone {
+            self.send("BEGIN").await?;
+        }
+        self.send("SAVEPOINT refused").await?;
+        let result = effect(&mut self.client, statement, AS_TEXT).await;
+        self.send("ROLLBACK TO refused").await?;
+        self.send(if self.is_lone {
+            "COMMIT"
+        } else {
+            "RELEASE SAVEPOINT refused"
+        })
+        .await?;
+        Ok(result)
     }
 
     async fn compare_answers(
@@ -134,7 +155,10 @@ impl<const AS_TEXT: bool> Proxied<AS_TEXT> {
         in_branch: &StatementResult<Value>,
         in_shadow: Option<&StatementResult<Value>>,
     ) -> Result<(), String> {
-        let proxied = effect(&mut self.client, statement, AS_TEXT).await;
+        let proxied = match in_shadow {
+            Some(_) => effect(&mut self.client, statement, AS_TEXT).await,
+            None => self.run_refused(statement).await?,
+        };
         let number = |result: &StatementResult<Value>| result.as_ref().err().and_then(error_number);
         let is_right = match (&proxied, in_shadow) {
             // The server may reject a statement when it is prepared, before the agent sees it.

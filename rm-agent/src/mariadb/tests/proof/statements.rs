@@ -298,12 +298,15 @@ fn update_key(random: &mut Random, schema: &Schema, table: &Table) -> String {
                 table.value(random, schema, &column.name)
             )
         }
-        _ if table.serial => match server::is_mysql() {
-            // On MySQL, raising the id would advance `AUTO_INCREMENT` even after a rollback, in
-            // only one of the two databases that the test compares.
-            true => "n = 1".to_owned(),
-            false => format!("id = id + {}", 10 + random.below(9)),
-        },
+        _ if table.serial => {
+            if server::is_mysql() {
+                // On MySQL, raising the id would advance `AUTO_INCREMENT` even after a rollback, in
+                // only one of the two databases that the test compares.
+                "n = 1".to_owned()
+            } else {
+                format!("id = id + {}", 10 + random.below(9))
+            }
+        }
         _ => {
             let column = random.pick(&table.key);
             format!("n = 1, {0} = {0}", column.name)

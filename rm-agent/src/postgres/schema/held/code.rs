@@ -151,11 +151,10 @@ fn finding(((effect, severity), mut objects): ((Effect, Severity), Vec<String>))
         ),
     };
     let can_be_allowed = severity == Severity::Problem && effect != Effect::ComputedSetting;
-    let alternative = match can_be_allowed {
-        true => {
-            "; if no global transaction writes the table, add --allow-trigger TABLE:NAME to this check"
-        }
-        false => "",
+    let alternative = if can_be_allowed {
+        "; if no global transaction writes the table, add --allow-trigger TABLE:NAME to this check"
+    } else {
+        ""
     };
     // Overloads have one name.
     objects.dedup();

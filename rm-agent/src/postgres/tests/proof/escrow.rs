@@ -60,9 +60,10 @@ impl EscrowTable {
         for id in 1..=5 {
             let _ = write!(sql, "INSERT INTO {} VALUES ({id}", self.name);
             for _ in 0..self.numbers {
-                match random.once_in(8) {
-                    true => sql.push_str(", NULL"),
-                    false => drop(write!(sql, ", {}", random.below(100))),
+                if random.once_in(8) {
+                    sql.push_str(", NULL");
+                } else {
+                    let _ = write!(sql, ", {}", random.below(100));
                 }
             }
             let _ = write!(sql, ", {});", self.other.literal(random.below(9)));
@@ -189,9 +190,10 @@ impl<'a> Round<'a> {
                     .expect("savepoint");
             }
             let table = random.pick(&self.escrow_tables);
-            let sql = match random.once_in(3) {
-                true => table.work(random, owner),
-                false => table.add(random),
+            let sql = if random.once_in(3) {
+                table.work(random, owner)
+            } else {
+                table.add(random)
             };
             let done = sqlx::query(sqlx::AssertSqlSafe(sql.clone()))
                 .execute(&mut tx)

@@ -292,9 +292,10 @@ async fn go_connection_is_reset_after_a_stop_and_after_a_crash() -> Result<()> {
     let mut fixture = Fixture::new().await?;
     for is_stopped in [false, true] {
         let mut go = Client::go(&fixture, DSN).await?;
-        match is_stopped {
-            true => fixture.stop().await?,
-            false => fixture.crash().await?,
+        if is_stopped {
+            fixture.stop().await?
+        } else {
+            fixture.crash().await?
         }
         let mut last = Vec::new();
         let ended = go.stream.read_to_end(&mut last).await;

@@ -55,23 +55,26 @@ impl Nacos {
             _ => {}
         }
         let token = self.token.to_string();
-        let is_allowed = match is_login {
-            true => (get("username"), get("password")) == ("ann", "a+b&c"),
-            false => get("accessToken") == token,
+        let is_allowed = if is_login {
+            (get("username"), get("password")) == ("ann", "a+b&c")
+        } else {
+            get("accessToken") == token
         };
         if !is_allowed {
             return refuse(StatusCode::FORBIDDEN);
         }
         // Version 3 would treat a group prefix in the service's name as part of that name.
-        let service = match is_v1 {
-            true => get("serviceName").to_owned(),
-            false => format!("{}@@{}", get("groupName"), get("serviceName")),
+        let service = if is_v1 {
+            get("serviceName").to_owned()
+        } else {
+            format!("{}@@{}", get("groupName"), get("serviceName"))
         };
         let place = ["namespaceId", "clusterName", "ip", "port"].map(get);
         let instance = format!("{service} {}", place.join(" "));
-        let ok = match is_v1 {
-            true => "ok".to_owned(),
-            false => json!({"code": 0, "message": "success", "data": "ok"}).to_string(),
+        let ok = if is_v1 {
+            "ok".to_owned()
+        } else {
+            json!({"code": 0, "message": "success", "data": "ok"}).to_string()
         };
         let body = match (method.as_str(), path, get("heartBeat")) {
             ("POST", "v1/auth/login" | "v3/auth/user/login", _) => {

@@ -49,9 +49,10 @@ async fn an_unfinished_commit_outlasts_a_kill_and_a_stop_that_gives_up() -> Resu
             Ok(())
         };
         accede_test_servers::until(warned).await?;
-        match kills {
-            true => dev.child.kill().await?,
-            false => dev.stop().await?,
+        if kills {
+            dev.child.kill().await?
+        } else {
+            dev.stop().await?
         }
         bank.direct().await?.ok(&[ALLOW]).await?;
         dev = Dev::start_in(Arc::clone(&home), &flags).await?;

@@ -130,10 +130,11 @@ impl World<'_> {
     async fn run(&mut self, who: usize, sql: &str) -> Result<String> {
         let protocol = [Protocol::Simple, Protocol::Extended][self.random.random_range(0..2)];
         let client = &mut self.members[who].client;
-        let answer = match sql.contains("TABLE mine") {
+        let answer = if sql.contains("TABLE mine") {
             // These writes often fail, which must not roll the global transaction back.
-            true => protocol.attempt(client, sql).await?,
-            false => protocol.queue(client, sql).answer().await?,
+            protocol.attempt(client, sql).await?
+        } else {
+            protocol.queue(client, sql).answer().await?
         };
         self.log += &format!("{who} {protocol:?}: {sql} => {answer}\n");
         Ok(answer)
@@ -279,9 +280,10 @@ impl World<'_> {
         for (state, own) in STATES.iter().zip(stored) {
             let mut allowed = vec![state.nothing.to_owned()];
             allowed.extend(own.iter().map(row));
-            match state.follows {
-                true => drop(allowed.drain(..own.len())),
-                false => allowed.push("error 0A000".to_owned()),
+            if state.follows {
+                drop(allowed.drain(..own.len()))
+            } else {
+                allowed.push("error 0A000".to_owned())
             }
             let found = first(client.run(state.read).await?);
             ensure!(

@@ -36,14 +36,16 @@ async fn ask(client: &mut Client, request: &Request) -> Result<String> {
         Request::Parse(..) => answer.replace("error 42P01", "error 42P05"),
         _ => answer,
     };
-    let messages = match answer.contains("error") {
-        true => String::new(),
-        false => client.messages.replace('N', ""),
+    let messages = if answer.contains("error") {
+        String::new()
+    } else {
+        client.messages.replace('N', "")
     };
     // A failed transaction can read no value, so it does not matter when its settings end.
-    let reported = match answer.ends_with("failed") {
-        true => ["", ""],
-        false => ["TimeZone", "application_name"].map(|name| client.parameters[name].as_str()),
+    let reported = if answer.ends_with("failed") {
+        ["", ""]
+    } else {
+        ["TimeZone", "application_name"].map(|name| client.parameters[name].as_str())
     };
     Ok(format!("{answer} [{messages} {reported:?}]"))
 }
@@ -85,15 +87,17 @@ impl Bench {
             let fails = answer.contains("error") && !is_conflict;
             let has_ended = answer.contains("ROLLBACK");
             has_written |= request.may_write();
-            let loses_writes = match has_failed {
+            let loses_writes = if has_failed {
                 // The rest of the request runs in a new local transaction, or after a savepoint.
-                true => has_ended && request.is_several(),
-                false => fails || has_ended && !request.only_leaves_savepoints(),
+                has_ended && request.is_several()
+            } else {
+                fails || has_ended && !request.only_leaves_savepoints()
             };
             if has_written && loses_writes {
-                *request = match has_failed {
-                    true => Request::Finish("ROLLBACK"),
-                    false => Request::Query(vec![CONFLICT.to_owned()]),
+                *request = if has_failed {
+                    Request::Finish("ROLLBACK")
+                } else {
+                    Request::Query(vec![CONFLICT.to_owned()])
                 };
                 return Ok(None);
             }

@@ -92,9 +92,10 @@ impl Database {
     /// Removes or restores the parts of the schema with which a local commit needs the database's
     /// answer: deferrable constraints, and a function that changes a setting for the session.
     pub(super) async fn allow_postponed_commits(&self, allows: bool) -> Result<()> {
-        let (key, unique) = match allows {
-            true => ("", ""),
-            false => ("DEFERRABLE INITIALLY DEFERRED", "DEFERRABLE"),
+        let (key, unique) = if allows {
+            ("", "")
+        } else {
+            ("DEFERRABLE INITIALLY DEFERRED", "DEFERRABLE")
         };
         let alter = format!(
             "ALTER TABLE child DROP CONSTRAINT child_t_fkey, DROP CONSTRAINT child_u_key;

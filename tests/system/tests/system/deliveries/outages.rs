@@ -27,12 +27,13 @@ async fn subscribed(receiver: &Receiver, settings: &str) -> Result<(Fixture, Chi
 async fn outage_uses_no_attempts_but_a_poison_message_does() -> Result<()> {
     let is_down = Arc::new(AtomicBool::new(true));
     let down = Arc::clone(&is_down);
-    let receiver = Receiver::start(
-        move |call| match down.load(SeqCst) || call.key() == "poison" {
-            true => Some(StatusCode::INTERNAL_SERVER_ERROR),
-            false => Some(StatusCode::OK),
-        },
-    );
+    let receiver = Receiver::start(move |call| {
+        if down.load(SeqCst) || call.key() == "poison" {
+            Some(StatusCode::INTERNAL_SERVER_ERROR)
+        } else {
+            Some(StatusCode::OK)
+        }
+    });
     let receiver = receiver.await?;
     let (f, _relay) = subscribed(&receiver, "--attempts 2").await?;
     f.write("placed", "poison", b"").await?;

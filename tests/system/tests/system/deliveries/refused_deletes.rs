@@ -50,9 +50,10 @@ async fn user(url: &str) -> Result<(String, String)> {
 }
 
 async fn write(url: &str, topic: &str, body: &str) -> Result<()> {
-    let body = match url.starts_with("sqlite") {
-        true => format!("CAST('{body}' AS BLOB)"),
-        false => format!("'{body}'"),
+    let body = if url.starts_with("sqlite") {
+        format!("CAST('{body}' AS BLOB)")
+    } else {
+        format!("'{body}'")
     };
     let insert = "INSERT INTO accede_outbox (topic, ordering_key, body)";
     execute(url, &format!("{insert} VALUES ('{topic}', 'k', {body})")).await

@@ -73,7 +73,7 @@ macro_rules! common_methods {
 impl TestPool for AtPool {
     common_methods!(
         postgres,
-        pool,
+        postgres_pool,
         postgres_server,
         "SELECT pg_backend_pid()::bigint",
         "INSERT INTO {} VALUES ($1)"

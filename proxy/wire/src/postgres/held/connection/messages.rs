@@ -104,9 +104,10 @@ impl<H: Host> Connection<'_, H> {
                 self.switch(place).await?;
                 let (owner, effect) = (Owner::Refusal(error), Effect::Names(NAME.into()));
                 // Both texts are syntax errors, but a peer takes only the first for a failed write.
-                let text = match self.batch.has_write {
-                    true => REFUSED,
-                    false => b"SELECT accede proxy refused a statement",
+                let text = if self.batch.has_write {
+                    REFUSED
+                } else {
+                    b"SELECT accede proxy refused a statement"
                 };
                 self.servers
                     .send_parse((NAME, Parsed::Unknown), (text, NONE), owner, effect);
