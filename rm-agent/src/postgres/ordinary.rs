@@ -6,8 +6,10 @@
 use sqlx::{AssertSqlSafe, PgConnection, Postgres, Row as _, postgres::PgRow};
 
 use super::{
-    AtConnection, AtPool, Branch, Statement, Step, codes, connection::Session, settings::Names,
-    undecided, undone,
+    AtConnection, AtPool, Branch, Statement, Step, codes,
+    connection::Session,
+    settings::Names,
+    undecided::{self, Concern},
 };
 use crate::{
     at::postgres::{skim::has_word, timeouts::is_local_setting},
@@ -86,7 +88,8 @@ impl AtPool {
         branch: &Branch,
         locks: &RowLocks,
     ) -> Result<bool, Error> {
-        let condition = undecided::concerns(&locks.record_keys(), branch.changes.orphans());
+        let orphans = branch.changes.orphans();
+        let condition = Concern { locks, orphans }.condition();
         Ok(!self.writers(condition).await?.is_empty())
     }
 
@@ -128,18 +131,18 @@ impl AtPool {
         branch: &Branch,
         locks: &RowLocks,
     ) -> Result<bool, Error> {
-        let count = locks.exclusive.len() + locks.shared.len();
-        let is_few = (1..=limits::MAX_NAMED_ROWS).contains(&count);
-        let sees_records = matches!(branch.own.names, Names::OfSession);
-        if !(branch.is_ordinary() && is_few && sees_records) || branch.changes.orphans() {
+        let orphans = branch.changes.orphans();
+        let sees_records = branch.is_ordinary() && matches!(branch.own.names, Names::OfSession);
+        let keys =
+            sees_records.then(|| Concern { locks, orphans }.search_keys(limits::MAX_NAMED_ROWS));
+        let Some(keys) = keys.flatten() else {
             return Ok(false);
-        }
+        };
         let failed = || Error::database(undecided::LOOKING);
         // Above READ COMMITTED, the function always says yes.
         let query = format!(
-            "SAVEPOINT accede; SELECT {}(pg_catalog.pg_current_snapshot(), '{}'); RELEASE accede",
-            undecided::SEARCH,
-            undone::array(locks.record_keys().into_iter())
+            "SAVEPOINT accede; SELECT {}(pg_catalog.pg_current_snapshot(), '{keys}'); RELEASE accede",
+            undecided::SEARCH
         );
         let rows = sqlx::raw_sql(AssertSqlSafe(query)).fetch_all(&mut *connection);
         match rows.await {

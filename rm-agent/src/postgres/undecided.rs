@@ -16,7 +16,7 @@ use crate::{
     engine::phase_two::finish::UNDOABLE,
     error::Error,
     limits,
-    registrar::{RefusalCode, Refused},
+    registrar::{RefusalCode, Refused, RowLocks},
 };
 
 pub(super) use crate::engine::transaction::ordinary::LOOKING;
@@ -74,10 +74,25 @@ pub(super) fn has_any(keys: &[i64]) -> String {
     )
 }
 
-/// The SQL condition that an undo record may concern a write of these keys. One that `orphans` has removed
-/// a key that a branch may reference, which undo records do not show.
-pub(super) fn concerns(keys: &[i64], orphans: bool) -> String {
-    format!("{orphans} OR {}", has_any(keys))
+/// Which undo records an ordinary write must wait for. The library and the proxy both ask this.
+pub(super) struct Concern<'a> {
+    pub(super) locks: &'a RowLocks,
+    /// The write has removed a key that a branch may reference, which undo records do not show.
+    pub(super) orphans: bool,
+}
+
+impl Concern<'_> {
+    /// The SQL condition that an undo record may concern the write.
+    pub(super) fn condition(&self) -> String {
+        format!("{} OR {}", self.orphans, has_any(&self.locks.record_keys()))
+    }
+
+    /// The keys for [`SEARCH`], unless that cannot tell, or the write has more than `most_rows`.
+    pub(super) fn search_keys(&self, most_rows: usize) -> Option<String> {
+        let rows = self.locks.exclusive.len() + self.locks.shared.len();
+        let can_tell = !self.orphans && (1..=most_rows).contains(&rows);
+        can_tell.then(|| undone::array(self.locks.record_keys().into_iter()))
+    }
 }
 
 /// The query for the XIDs of the branches that can still be undone and whose undo records meet

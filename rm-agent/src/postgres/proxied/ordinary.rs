@@ -17,7 +17,8 @@ use crate::{
     error::Error,
     postgres::{
         capture::{BULK, notes, report::Report},
-        undecided, undone,
+        undecided::{self, Concern},
+        undone,
     },
     registrar::RowLocks,
 };
@@ -50,8 +51,14 @@ impl Local<'_> {
         match self.touched(&rows, report).await {
             Some(touched) => {
                 let (locks, orphans) = (RowLocks::from(&touched), touched.orphans());
-                self.branch.basis.keys = hashes(&locks);
-                if !orphans && self.commit_if_unconcerned(connection, label(&rows)).await? {
+                let concern = Concern {
+                    locks: &locks,
+                    orphans,
+                };
+                if self
+                    .commit_if_unconcerned(connection, &concern, label(&rows))
+                    .await?
+                {
                     return Ok(());
                 }
                 self.wait_for_written(locks, orphans).await?;
@@ -121,7 +128,11 @@ impl Local<'_> {
             return Ok(());
         }
         if self.branch.xid.is_none() {
-            let condition = undecided::concerns(keys, orphans);
+            let condition = Concern {
+                locks: &locks,
+                orphans,
+            }
+            .condition();
             let check = self.branch.basis.snapshot.clone().zip(Some(keys.clone()));
             let then = check.as_ref().map(undone::statement).unwrap_or_default();
             let holders = self.proxied.undecided(condition, &then);

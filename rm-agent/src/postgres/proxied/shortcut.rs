@@ -14,7 +14,7 @@ use crate::{
     at::postgres::skim::Words,
     error::{Error, sql_state},
     limits,
-    postgres::{codes::QUERY_CANCELED, undone},
+    postgres::{codes::QUERY_CANCELED, undecided::Concern},
 };
 
 /// The label of a transaction without a write.
@@ -82,25 +82,26 @@ impl Proxied {
 }
 
 impl Local<'_> {
-    /// Commits an ordinary write unless a rollback may concern the rows in its basis. Returns whether it
+    /// Commits an ordinary write unless a rollback may concern its rows. Returns whether it
     /// did. Transactions with the same `label` probably write the same tables.
     pub(super) async fn commit_if_unconcerned(
         &mut self,
         connection: &mut impl Connection,
+        concern: &Concern<'_>,
         label: u64,
     ) -> Result<bool, Error> {
-        let (proxied, keys) = (self.proxied, &self.branch.basis.keys);
-        let Some(facts) = proxied.facts.get() else {
+        let (proxied, keys) = (self.proxied, concern.search_keys(limits::SHORTCUT_KEYS));
+        let (Some(facts), Some(keys)) = (proxied.facts.get(), keys) else {
             return Ok(false);
         };
-        if keys.is_empty() || keys.len() > limits::SHORTCUT_KEYS || proxied.refused.has(label) {
+        if proxied.refused.has(label) {
             return Ok(false);
         }
         let check = format!(
             "SELECT CASE WHEN {}.accede_is_undecided({SINCE}, $2) THEN accede_capture.postpone_commit() END",
             facts.schema
         );
-        let values = vec![self.snapshot.clone(), undone::array(keys.iter().copied())];
+        let values = vec![self.snapshot.clone(), keys];
         // The row shows whether the check has passed, so that an error is the COMMIT's.
         let commit = [
             request("SAVEPOINT accede"),

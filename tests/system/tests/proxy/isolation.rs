@@ -1,9 +1,10 @@
-//! Runs each row of the isolation table in docs/guides/proxy.md, with the library and the proxy.
+//! Runs each row of the isolation table in docs/guides/proxy.md, and a table of ordinary writes,
+//! with the library and the proxy.
 
 use std::{fmt::Write as _, time::Duration};
 
 use accede_proto::Xid;
-use accede_rm_agent::{AtPool, RmAgent, is_retryable};
+use accede_rm_agent::{AtPool, RmAgent, is_retryable, local};
 use accede_test_servers::assert_generated;
 use anyhow::{Context as _, Result};
 use sqlx::{Connection as _, PgConnection, Row as _, postgres::PgRow, raw_sql};
@@ -49,6 +50,20 @@ const CASES: [(&str, &str, &[&str]); 7] = [
     ),
 ];
 
+/// An undecided transaction's statement, an ordinary write, and whether that must wait for it.
+const ORDINARY_WRITES: [(&str, &str, bool); 6] = [
+    (TAKE, TAKE, true),
+    (TAKE, DELETE, true),
+    (
+        TAKE,
+        "UPDATE stock SET count = count WHERE product = 2",
+        false,
+    ),
+    (TAKE, "DELETE FROM stock WHERE product = 99", false),
+    (DELETE, "INSERT INTO stock VALUES (1, 5)", true),
+    (DELETE, TAKE, true),
+];
+
 /// Describes the result of the second transaction's last statement.
 fn seen(result: Result<Vec<PgRow>, sqlx::Error>) -> Result<String> {
     Ok(match result {
@@ -71,12 +86,17 @@ fn seen(result: Result<Vec<PgRow>, sqlx::Error>) -> Result<String> {
     })
 }
 
+/// Without an XID, the statements are an ordinary write.
 async fn in_library(
     pool: &AtPool,
-    xid: Xid,
+    xid: Option<Xid>,
     statements: &[&'static str],
 ) -> Result<Vec<PgRow>, sqlx::Error> {
-    let (mut transaction, mut rows) = (pool.begin_in(xid).await?, Vec::new());
+    let mut transaction = match xid {
+        Some(xid) => pool.begin_in(xid).await?,
+        None => local(pool.begin()).await?,
+    };
+    let mut rows = Vec::new();
     for sql in statements {
         rows = sqlx::query(*sql).fetch_all(&mut transaction).await?;
     }
@@ -85,11 +105,12 @@ async fn in_library(
 
 async fn in_proxy(
     url: &str,
-    xid: Xid,
+    xid: Option<Xid>,
     statements: &[&'static str],
 ) -> Result<Vec<PgRow>, sqlx::Error> {
     let (mut connection, mut rows) = (PgConnection::connect(url).await?, Vec::new());
-    raw_sql(sqlx::AssertSqlSafe(format!("SET accede.xid = '{xid}'")))
+    let scope = xid.map_or("local".to_owned(), |xid| xid.to_string());
+    raw_sql(sqlx::AssertSqlSafe(format!("SET accede.xid = '{scope}'")))
         .execute(&mut connection)
         .await?;
     let mut transaction = connection.begin().await?;
@@ -129,6 +150,29 @@ async fn play(
     Ok(outcome.replace(" (99)", ""))
 }
 
+/// Whether an ordinary write waits for the transaction that has run `first`. Restores the stock.
+async fn waits_for(
+    (f, proxy): (&Fixture, &Proxy),
+    first: &str,
+    write: impl Future<Output = Result<Vec<PgRow>, sqlx::Error>>,
+) -> Result<bool> {
+    let holder = f.begin().await?;
+    proxy.client_in(holder).await?.ok(&[first]).await?;
+    let mut write = Box::pin(write);
+    let waits = tokio::select! {
+        result = &mut write => result.map(|_| false)?,
+        waits = f.until_lock_wait() => waits.map(|()| true)?,
+    };
+    f.commit(holder).await?;
+    if waits {
+        write.await?;
+    }
+    let restore =
+        "INSERT INTO stock VALUES (1, 100) ON CONFLICT (product) DO UPDATE SET count = 100";
+    f.client().await?.ok(&[restore]).await?;
+    Ok(waits)
+}
+
 #[tokio::test]
 async fn guide_isolation_table_matches_the_library_and_the_proxy() -> Result<()> {
     let f = Fixture::without_queues().await?;
@@ -153,16 +197,31 @@ async fn guide_isolation_table_matches_the_library_and_the_proxy() -> Result<()>
             .to_owned();
     for (case, first, second) in CASES {
         let library = play((&f, &proxy), first, async |xid| {
-            in_library(&pool, xid, second).await
+            in_library(&pool, Some(xid), second).await
         })
         .await;
         let proxied = play((&f, &proxy), first, async |xid| {
-            in_proxy(&url, xid, second).await
+            in_proxy(&url, Some(xid), second).await
         })
         .await;
         let (library, proxied) = (library.context(case)?, proxied.context(case)?);
         let mark = if library == proxied { "" } else { "**" };
         writeln!(table, "| {case} | {library} | {mark}{proxied}{mark} |")?;
+    }
+    for (first, write, waits) in ORDINARY_WRITES {
+        let statements = [write];
+        let library = in_library(&pool, None, &statements);
+        let proxied = in_proxy(&url, None, &statements);
+        assert_eq!(
+            waits_for((&f, &proxy), first, library).await?,
+            waits,
+            "library: {write}"
+        );
+        assert_eq!(
+            waits_for((&f, &proxy), first, proxied).await?,
+            waits,
+            "proxy: {write}"
+        );
     }
     let test = "-p accede-tests --test proxy isolation";
     assert_generated("docs/guides/proxy.md", "isolation", &table, test);
