@@ -216,7 +216,7 @@ def test_a_database_that_cannot_join_refuses_writes(alias):
 
 @pytest.mark.parametrize(("server", "app"), [(wsgi_server, wsgi_app), (asgi_server, asgi_app)])
 def test_sessions_work_with_local_by_default(server, app, client):
-    call_command("migrate", "sessions", verbosity=0)
+    accede.job(call_command)("migrate", "sessions", verbosity=0)
     subprocess.run([os.environ["ACCEDE_TEST_DAEMON"], "schema", "capture", DIRECT_URL], check=True)
     sessions = "django.contrib.sessions.middleware.SessionMiddleware"
     middleware = ["accede.django.XidMiddleware", sessions]

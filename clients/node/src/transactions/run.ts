@@ -93,7 +93,7 @@ export async function runTransaction<T>(
     if (first) return first.result as Awaited<T>;
     if (isOrdinary(context)) {
       context.transactions++;
-      scope.onEnd(() => void context.transactions--);
+      scope.onEnd(() => context.transactions--);
     }
     try {
       return await runAndDecide(calls, scope, run, { undoWaitMs, signal, key });

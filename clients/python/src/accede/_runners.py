@@ -52,14 +52,20 @@ def _hook_django_tests(module: Any) -> None:
 @when_imported("flask.cli")
 def _hook_flask_commands(module: Any) -> None:
     """Not `main`, which is already running when `flask` imports the application."""
-    plain_invoke = module.click.Command.invoke
+    command, context = module.click.Command, module.click.Context
 
-    @functools.wraps(plain_invoke)
-    def invoke(command: Any, context: Any) -> Any:
-        is_flask_command = context.find_object(module.ScriptInfo) is not None
-        return (as_job(plain_invoke) if is_flask_command else plain_invoke)(command, context)
+    def marked(method: Any) -> Any:
+        @functools.wraps(method)
+        def run(*args: Any, **kwargs: Any) -> Any:
+            own = next((it for it in args if isinstance(it, context)), None)
+            is_of_flask = own and own.find_object(module.ScriptInfo)
+            return (as_job(method) if is_of_flask else method)(*args, **kwargs)
 
-    module.click.Command.invoke = invoke
+        return run
+
+    command.invoke = marked(command.invoke)
+    # This runs the application's teardown functions.
+    context.__exit__ = marked(context.__exit__)
 
 
 @when_imported("celery.worker.worker")

@@ -126,6 +126,7 @@ class Errors(logging.Handler):
         self.counts[code or repr(error or record.getMessage())] += 1
 
 
+@accede.job
 def open_shop(seed):
     connection.cursor().execute(f"CREATE SCHEMA {oscar_shop.SCHEMA}")
     call_command("migrate", verbosity=0)

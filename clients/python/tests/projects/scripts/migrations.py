@@ -27,7 +27,7 @@ def upgrade():
     table = op.create_table("migrated", sa.Column("id", sa.Integer, primary_key=True))
     op.bulk_insert(table, [{"id": 1}])
     with op.get_context().autocommit_block():
-        op.create_index("by_id", "migrated", ["id"], postgresql_concurrently=True)
+        op.create_index("by_id", "migrated", ["id"])
 
 def downgrade():
     op.drop_table("migrated")

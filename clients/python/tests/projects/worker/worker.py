@@ -26,7 +26,7 @@ app.conf.broker_transport_options = {"polling_interval": 0.05}
 if stack == "django":
     import django
     from django.conf import settings
-    from django.core.management import call_command
+    from django.core.management import execute_from_command_line
     from django.db import connection
 
     settings.configure(
@@ -95,7 +95,7 @@ signals.worker_shutdown.connect(lambda **_: write("shutdown"), weak=False)
 
 if pool == "migrate":
     begin()
-    call_command("migrate", verbosity=0, skip_checks=True)
+    execute_from_command_line(["manage.py", "migrate", "--verbosity=0", "--skip-checks"])
 elif pool == "beat":
     app.conf.beat_schedule = {os.environ["PREFIX"]: {"task": "order", "schedule": 0.1}}
     begin()
