@@ -145,7 +145,7 @@ async fn dropped_log_looks_empty() {
 
 #[tokio::test]
 async fn required_tls_is_refused_by_a_server_without_it() {
-    let db = Db::at(format!("{}?sslmode=verify-ca", Db::postgres().await.url));
+    let db = Db::at(format!("{}?sslmode=verify-full", Db::postgres().await.url));
     assert_refusal(db.database().connect().await, "sslmode");
 }
 

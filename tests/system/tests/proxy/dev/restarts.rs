@@ -266,7 +266,8 @@ async fn the_next_run_may_have_a_recreated_database_and_other_subscriptions() ->
         dev.check_transactions(&mut client).await?;
         dev.take(&mut client).await?;
         home = dev.end(end).await?;
-        let drop = format!("DROP DATABASE {} WITH (FORCE)", shop.name);
+        // With FORCE, a role that is no superuser fails if autovacuum is visiting the database.
+        let drop = format!("DROP DATABASE {}", shop.name);
         admin.direct().await?.ok(&[&drop]).await?;
     }
     Ok(())

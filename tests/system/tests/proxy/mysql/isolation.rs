@@ -115,7 +115,9 @@ async fn conflict_under_mariadbs_snapshot_isolation_is_reported_as_a_deadlock() 
     f.direct().await?.run(TAKE).await?;
     let conflict = client.query(TAKE).await?.error.map(|error| error.number);
     assert_eq!(conflict, set.error.is_none().then_some(1213));
-    client.ok(&["ROLLBACK", TAKE]).await?;
+    // A server without that setting has accepted the write.
+    let rest = conflict.map_or(&["COMMIT"][..], |_| &["ROLLBACK", TAKE]);
+    client.ok(rest).await?;
     assert_eq!(f.count().await?, "98");
     Ok(())
 }
