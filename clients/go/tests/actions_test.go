@@ -218,7 +218,7 @@ func TestRefusedRegistrationRunsNothingAndRollsBack(t *testing.T) {
 	}{
 		"saga_callbacks": {client, startServer(t, http.NotFoundHandler()), secrets[0]},
 		"secret":         {client, newReceiverURL(), otherSecret},
-		"upgrade":        {refusing(t, "Add", http.StatusNotFound), newReceiverURL(), secrets[0]},
+		"has no method":  {refusing(t, "Add", http.StatusNotFound), newReceiverURL(), secrets[0]},
 	} {
 		card := defineCard(t, must(accede.NewActions(c.url, c.secret)), cardOptions{})
 		var err error

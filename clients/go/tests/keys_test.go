@@ -196,7 +196,7 @@ func TestBadKeyOrRequestRunsNothing(t *testing.T) {
 	}
 	err := refusing(t, "Claim", http.StatusNotFound).Transaction(t.Context(), "order", nil,
 		accede.WithKey("a"), accede.WithRequest(1), accede.WithoutDatabase())
-	contains(t, as[*accede.BeginError](t, err).Error(), "upgrade")
+	contains(t, as[*accede.BeginError](t, err).Error(), "has no method")
 }
 
 func TestResultThatADuplicateWouldNotGetRollsBack(t *testing.T) {
