@@ -10,7 +10,7 @@ import (
 	"accede/internal/scope"
 )
 
-// How long the coordinator may wait for the release of an earlier attempt.
+// How long the coordinator may wait for the release of an earlier attempt, or for a transaction's begin.
 const releaseWait = 3 * time.Second
 
 // Each release in flight has a slot. A release that finds none is dropped.

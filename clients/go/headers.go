@@ -15,6 +15,8 @@ import (
 const (
 	// Header is the name of the HTTP header that carries the XID.
 	Header = "x-accede-xid"
+	// ProofHeader shows that the sender of an XID has not just guessed it.
+	ProofHeader = "x-accede-proof"
 	// DeadlineHeader carries the milliseconds that are left until the transaction times out.
 	DeadlineHeader = "x-accede-deadline-ms"
 	// RollBackOnlyHeader has the value 1 in an error response whose transaction must roll back, even if
@@ -40,12 +42,15 @@ func SetHeaders(ctx context.Context, headers http.Header) {
 	}
 	for given := range headers {
 		switch strings.ToLower(given) {
-		case Header, DeadlineHeader, CallHeader, seataHeader, scope.LostHeader:
+		case Header, ProofHeader, DeadlineHeader, CallHeader, seataHeader, scope.LostHeader:
 			delete(headers, given)
 		}
 	}
 	if s.HasXID() {
 		headers.Set(Header, s.Hex())
+		if proof := outgoingProof(ctx, clientOf(s), XID(s.XID)); proof != "" {
+			headers.Set(ProofHeader, proof)
+		}
 	}
 	if !s.Deadline.IsZero() {
 		headers.Set(DeadlineHeader, strconv.FormatInt(max(0, time.Until(s.Deadline).Milliseconds()), 10))

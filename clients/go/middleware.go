@@ -13,8 +13,7 @@ import (
 	"accede/internal/scope"
 )
 
-// Middleware runs each request in the transaction that its headers name. It trusts the caller, so
-// keep that header away from public routes.
+// Middleware runs each request in the transaction that its headers name, if it also has the [ProofHeader].
 //
 // A request without an XID writes as under [Local], and so do the goroutines that outlive it. While a [Transaction]
 // runs, the request's own context counts as one that has lost the XID. So does that of a request from a strict
@@ -38,8 +37,8 @@ func Handler(next http.Handler) http.Handler { return Middleware{}.Handler(next)
 // StrictHandler is [Middleware.Handler] with the option Strict.
 func StrictHandler(next http.Handler) http.Handler { return Middleware{Strict: true}.Handler(next) }
 
-// Handler wraps a handler of net/http. It responds with 400 if the headers are malformed or name two
-// transactions, and with 503 if the time runs out at the gate of a connection pool.
+// Handler wraps a handler of net/http. It responds with 400 if the headers are malformed, name two
+// transactions or lack the proof, and with 503 if the time runs out at the gate of a connection pool.
 //
 // A request that may write and has a [CallHeader] runs only if the coordinator confirms that no earlier
 // attempt of that call can have written. Otherwise the response is 424. The handler sees another id in that
@@ -58,7 +57,10 @@ func StrictHandler(next http.Handler) http.Handler { return Middleware{Strict: t
 func (m Middleware) Handler(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		s, isNew, err := m.scopeFor(r.Context(), r.Header, isSafe(r.Method))
-		if err != nil {
+		if errors.As(err, new(*IncompleteError)) {
+			http.Error(w, err.Error(), http.StatusFailedDependency)
+			return
+		} else if err != nil {
 			http.Error(w, err.Error(), http.StatusBadRequest)
 			return
 		}
@@ -211,6 +213,9 @@ func (m Middleware) scopeFor(ctx context.Context, headers http.Header, isSafe bo
 	callID, callErr := readCallID(headers)
 	if err := cmp.Or(deadlineErr, callErr); err != nil {
 		return nil, false, &HeaderError{err.Error()}
+	}
+	if err := checkProof(ctx, m.Client, xid, headers); err != nil {
+		return nil, false, err
 	}
 	s := newScope(scope.Request, xid, deadline, m.Client)
 	s.CallID = callID

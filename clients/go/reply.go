@@ -24,6 +24,7 @@ const (
 	methodReleaseLock    = "Locks/Release"
 	methodBeginUnderLock = "Locks/Begin"
 	methodReportPool     = "Pools/Report"
+	methodCheckProof     = "Calls/CheckProof"
 	methodStartCall      = "Calls/Start"
 	methodReleaseCall    = "Calls/Release"
 )
@@ -57,6 +58,9 @@ type reply struct {
 
 	Granted bool
 
+	Accepted bool
+	ProofKey []byte `json:"proof_key"`
+
 	Refusal string
 	Message string
 }
@@ -78,6 +82,8 @@ func (r reply) answers(method string) bool {
 		return true
 	case methodStartCall:
 		return r.Granted || r.Reason.Detail != ""
+	case methodCheckProof:
+		return len(r.ProofKey) > 0
 	case methodAddAction:
 		return r.Branch != 0
 	case methodReportPool:

@@ -217,7 +217,7 @@ func (c *Client) begin(ctx context.Context, name string, timeout time.Duration) 
 	}
 	deadline := time.Now().Add(timeout)
 	// A retry may begin a second transaction. The first one then stays empty and times out.
-	request := map[string]any{"name": name, "timeout_ms": timeout.Milliseconds()}
+	request := map[string]any{"name": name, "timeout_ms": timeout.Milliseconds(), "require_proof": true}
 	method := methodBegin
 	if lock := lockOf(ctx); lock != 0 {
 		method, request["lock"] = methodBeginUnderLock, fmt.Sprint(lock)
@@ -226,6 +226,7 @@ func (c *Client) begin(ctx context.Context, name string, timeout time.Duration) 
 	if err != nil {
 		return nil, err
 	}
+	learnProofKey(answer)
 	return newScope(scope.Owner, XID(answer.XID), deadline, c), nil
 }
 

@@ -8,6 +8,7 @@ pub mod callback;
 pub mod cloud_event;
 pub mod header;
 pub mod message;
+mod proof;
 #[doc(hidden)]
 pub mod retryable;
 #[doc(hidden)]
@@ -19,6 +20,7 @@ mod trace;
 pub mod waits;
 mod xid;
 
+pub use proof::{PROOF_HEADER, ProofKey};
 pub use trace::{TRACEPARENT, TraceContext};
 pub use xid::{ParseXidError, XID_HEADER, XID_HEADER_SEATA, Xid, XidParts};
 

@@ -234,6 +234,7 @@ impl Worker {
             client: self.client,
             worker: worker.map_or(0, u32::from),
             has_worker: worker.is_some(),
+            require_proof: true,
             cluster_id: cluster.map_or_else(Default::default, |cluster| {
                 cluster.as_bytes().to_vec().into()
             }),

@@ -23,8 +23,8 @@ use std::{
 use accede_link::{
     context::{TransactionContext, sync_scope},
     propagate::{
-        Admitted, CALL_HEADER, CONTEXT_HEADER, DEADLINE_HEADER, Ending, Refusal, WRITTEN_HEADER,
-        WithoutXid, XID_HEADER, XID_HEADER_SEATA,
+        Admitted, CALL_HEADER, CONTEXT_HEADER, DEADLINE_HEADER, Doubt, Ending, PROOF_HEADER,
+        Refusal, WRITTEN_HEADER, WithoutXid, XID_HEADER, XID_HEADER_SEATA,
     },
 };
 use actix_web::{
@@ -113,17 +113,17 @@ where
     forward_ready!(inner);
 
     fn call(&self, mut request: ServiceRequest) -> Self::Future {
-        let mut admitted = match admit(&request, self.without_xid) {
-            Ok(admitted) => admitted,
-            Err(refusal) => return Box::pin(ready(Ok(request.into_response(refuse(&refusal))))),
-        };
-        if let Some(Ok(id)) = admitted.onward_call_id().map(HeaderValue::try_from) {
-            let name = HeaderName::from_static(CALL_HEADER);
-            request.headers_mut().insert(name, id);
-        }
-        let (inner, permission) = (Arc::clone(&self.inner), admitted.permission());
+        let (inner, without_xid) = (Arc::clone(&self.inner), self.without_xid);
         Box::pin(async move {
-            let may_run = OptionFuture::from(permission).await != Some(false);
+            let mut admitted = match admit(&request, without_xid).await {
+                Ok(admitted) => admitted,
+                Err(refusal) => return Ok(request.into_response(refuse(&refusal))),
+            };
+            if let Some(Ok(id)) = admitted.onward_call_id().map(HeaderValue::try_from) {
+                let name = HeaderName::from_static(CALL_HEADER);
+                request.headers_mut().insert(name, id);
+            }
+            let may_run = OptionFuture::from(admitted.permission()).await != Some(false);
             let response = if may_run {
                 admitted
                     .call(|| inner.call(request))
@@ -156,15 +156,19 @@ where
 
 /// Reads the request's transaction. The method and headers are converted first, because actix-web
 /// has its own versions of the HTTP types.
-fn admit(request: &ServiceRequest, without_xid: WithoutXid) -> Result<Admitted, Refusal> {
+async fn admit(request: &ServiceRequest, without_xid: WithoutXid) -> Result<Admitted, Refusal> {
     let names = [
         XID_HEADER,
         XID_HEADER_SEATA,
+        PROOF_HEADER,
         DEADLINE_HEADER,
         CONTEXT_HEADER,
         CALL_HEADER,
     ];
     let headers = convert(request.headers(), &names);
+    if let Some(doubt) = Doubt::about(&headers) {
+        doubt.settle().await?;
+    }
     let method = request
         .method()
         .as_str()

@@ -74,8 +74,14 @@ fn requests_run_in_their_transactions_or_are_refused() -> io::Result<()> {
         let address = server.addrs()[0];
         actix_web::rt::spawn(server.run());
 
-        let own = &*format!("x-accede-xid: {XID}\r\n");
-        let seata = XID.parse::<accede_proto::Xid>().expect("an XID").to_seata();
+        // The middleware needs no coordinator once it has its key.
+        let (key, xid) = (
+            accede_proto::ProofKey([7; 32]),
+            XID.parse().expect("an XID"),
+        );
+        accede_link::propagate::learn_proof_key(key);
+        let proof = format!("x-accede-proof: {}\r\n", key.prove(xid));
+        let (own, seata) = (&*format!("x-accede-xid: {XID}\r\n{proof}"), xid.to_seata());
         let (without_deadline, with_deadline) = (&*format!("{XID} false"), &*format!("{XID} true"));
         let call = &*format!("{own}x-accede-call: a\r\n");
         for (line, headers, status, text) in [
@@ -87,7 +93,7 @@ fn requests_run_in_their_transactions_or_are_refused() -> io::Result<()> {
             ("POST /plain/mirror", "", 200, "none"),
             (
                 "POST /strict/mirror",
-                &format!("TX_XID: {seata}\r\n"),
+                &format!("TX_XID: {seata}\r\n{proof}"),
                 200,
                 without_deadline,
             ),

@@ -142,7 +142,7 @@ func TestFrameworksConfirmACallAndRefuseItAfterTheDecision(t *testing.T) {
 	for _, handler := range frameworks(func(ctx context.Context) { runs.Add(1); leaveHook(ctx) }) {
 		check(t, errorOf(call(t, handler)))
 		check(t, errorOf(call(t, accede.Handler(handler))))
-		refusal := serve(handler, "POST", accede.Header, decided, accede.CallHeader, rand.Text())
+		refusal := serve(handler, "POST", joining(decided, accede.CallHeader, rand.Text())...)
 		equal(t, refusal.Code, http.StatusFailedDependency)
 		equal(t, refusal.Header().Get(accede.RollBackOnlyHeader), "1")
 		equal(t, refusal.Header().Get("x-accede-written"), "1")
@@ -178,7 +178,7 @@ func (redirecting) RoundTrip(r *http.Request) (*http.Response, error) {
 
 func TestInvalidCallIDIsABadRequest(t *testing.T) {
 	get := func(ids ...string) *httptest.ResponseRecorder {
-		headers := []string{accede.Header, someXID}
+		headers := joining(someXID)
 		for _, id := range ids {
 			headers = append(headers, accede.CallHeader, id)
 		}
@@ -200,7 +200,7 @@ func TestServeStartsACallWithItsMethodAndPath(t *testing.T) {
 		w.WriteHeader(http.StatusForbidden)
 		return true
 	})})
-	headers := http.Header{accede.Header: {someXID}, accede.CallHeader: {"1"}, ":method": {"PUT"}, ":path": {"/a%20b?secret"}}
+	headers := headersOf(joining(someXID, accede.CallHeader, "1", ":method", "PUT", ":path", "/a%20b?secret"))
 	err := accede.Middleware{Client: forbidding}.Serve(t.Context(), headers, func(context.Context) error { return errSoldOut })
 	contains(t, as[*accede.IncompleteError](t, err).Reason, "403")
 	equal(t, <-targets, "Start PUT /a%20b")
@@ -219,7 +219,7 @@ func TestAttemptThatIsInDoubtIsNotReleased(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			as[*accede.RolledBackError](t, inTransaction(t, func(ctx context.Context) error {
-				headers := http.Header{accede.CallHeader: {"1"}, accede.Header: {accede.CurrentXID(ctx).String()}}
+				headers := headersOf(joining(accede.CurrentXID(ctx).String(), accede.CallHeader, "1"))
 				accede.Middleware{}.Serve(t.Context(), headers, handle)
 				as[*accede.IncompleteError](t, accede.Middleware{}.Serve(t.Context(), headers, nothing))
 				return nil

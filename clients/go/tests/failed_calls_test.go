@@ -153,7 +153,7 @@ func TestGRPCFailureAfterAWriteRollsBack(t *testing.T) {
 
 func TestErrorReturnedToServeAfterAWriteRollsBack(t *testing.T) {
 	run := inTransaction(t, func(ctx context.Context) error {
-		headers := http.Header{accede.Header: {accede.CurrentXID(ctx).String()}}
+		headers := headersOf(joining(accede.CurrentXID(ctx).String()))
 		accede.Middleware{}.Serve(t.Context(), headers, func(ctx context.Context) error {
 			accede.AfterCommit(ctx, nothing)
 			return errSoldOut
@@ -178,7 +178,7 @@ func (s leftStream) SendMsg(any) error { s.leave(); return nil }
 func TestCallerMayLeaveAStreamThatHasWritten(t *testing.T) {
 	run := func(result error) error {
 		return accede.Transaction(t.Context(), "leaves", func(ctx context.Context) error {
-			incoming := metadata.NewIncomingContext(t.Context(), metadata.Pairs(accede.Header, accede.CurrentXID(ctx).String()))
+			incoming := metadata.NewIncomingContext(t.Context(), metadata.Pairs(joining(accede.CurrentXID(ctx).String())...))
 			incoming, leave := context.WithCancel(incoming)
 			handler := func(_ any, stream grpc.ServerStream) error {
 				accede.AfterCommit(stream.Context(), nothing)

@@ -109,7 +109,7 @@ func TestGateExplainsAWaitAndEndsItAtTheDeadline(t *testing.T) {
 				pool, xid := gatedPools[name](t), accede.CurrentXID(ctx)
 				read := func(ctx context.Context) error { return pool.exec(ctx, "SELECT 1") }
 				request := func(ctx context.Context, milliseconds string) error {
-					headers := http.Header{accede.Header: {xid.String()}, accede.DeadlineHeader: {milliseconds}}
+					headers := headersOf(joining(xid.String(), accede.DeadlineHeader, milliseconds))
 					return accede.Middleware{Client: client}.Serve(ctx, headers, read)
 				}
 				full, free := context.WithCancel(t.Context())
@@ -123,7 +123,7 @@ func TestGateExplainsAWaitAndEndsItAtTheDeadline(t *testing.T) {
 				}
 				wait := startOrders(t, client, pool.base, occupy)
 				await(t, "the gate is full", func() bool { return int(admitted.Load()) == pool.base })
-				go accede.Middleware{Client: client}.Serve(t.Context(), http.Header{accede.Header: {accede.XID(1).String()}}, occupy)
+				go accede.Middleware{Client: client}.Serve(t.Context(), headersOf(joining(accede.XID(1).String())), occupy)
 				await(t, "one call gets into the reserve", func() bool { return int(admitted.Load()) > pool.base })
 
 				failure := fmt.Sprint(request(t.Context(), "1"))

@@ -99,7 +99,7 @@ func TestGRPCSuccessMeansThatTheWorkIsInTheTransaction(t *testing.T) {
 					return end(tx)
 				})
 				err = accede.Transaction(t.Context(), "grpc", func(ctx context.Context) error {
-					ctx = metadata.AppendToOutgoingContext(ctx, accede.Header, someXID)
+					ctx = metadata.AppendToOutgoingContext(ctx, joining(someXID)...)
 					code = status.Code(call(ctx, pb.NewTestServiceClient(conn)))
 					return nil
 				})
@@ -138,6 +138,11 @@ func TestGRPCCallWithoutAnXID(t *testing.T) {
 	ordinary := pb.NewTestServiceClient(dial(t, accedegrpc.Server{}, accedegrpc.Client{}, write))
 	malformed := metadata.AppendToOutgoingContext(t.Context(), accede.Header, "7")
 	equal(t, status.Code(grpcCalls["unary"](malformed, ordinary)), codes.InvalidArgument)
+	check(t, accede.Transaction(t.Context(), "victim", func(ctx context.Context) error {
+		guessed := metadata.AppendToOutgoingContext(t.Context(), accede.Header, accede.CurrentXID(ctx).String())
+		contains(t, as[error](t, grpcCalls["unary"](guessed, ordinary)).Error(), accede.ProofHeader)
+		return nil
+	}))
 	for _, call := range grpcCalls {
 		contains(t, as[error](t, call(t.Context(), ordinary)).Error(), "0A000")
 	}

@@ -23,11 +23,29 @@ var echoXID = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 
 func serve(handler http.Handler, method string, headers ...string) *httptest.ResponseRecorder {
 	request, response := httptest.NewRequest(method, "/", nil), httptest.NewRecorder()
-	for i := 0; i < len(headers); i += 2 {
-		request.Header.Add(headers[i], headers[i+1])
-	}
+	request.Header = headersOf(headers)
 	handler.ServeHTTP(response, request)
 	return response
+}
+
+// proofOf returns the value of the [accede.ProofHeader] for an XID.
+func proofOf(xid string) string {
+	headers := http.Header{}
+	accede.SetHeaders(accede.WithXID(context.Background(), must(accede.ParseXID(xid))), headers)
+	return headers.Get(accede.ProofHeader)
+}
+
+// joining returns the headers with which a caller joins a transaction, and further pairs of a name and a value.
+func joining(xid string, more ...string) []string {
+	return append([]string{accede.Header, xid, accede.ProofHeader, proofOf(xid)}, more...)
+}
+
+func headersOf(pairs []string) http.Header {
+	headers := http.Header{}
+	for i := 0; i < len(pairs); i += 2 {
+		headers.Add(pairs[i], pairs[i+1])
+	}
+	return headers
 }
 
 func TestHandlerReadsTheXID(t *testing.T) {
@@ -38,6 +56,7 @@ func TestHandlerReadsTheXID(t *testing.T) {
 		{"TX_XID", seata},
 		{accede.Header, someXID, accede.Header, someXID, "tx_xid", seata},
 	} {
+		headers = append(headers, accede.ProofHeader, proofOf(someXID))
 		equal(t, serve(accede.Handler(echoXID), "POST", headers...).Body.String(), someXID)
 	}
 	equal(t, serve(accede.Handler(echoXID), "POST").Body.String(), "")
@@ -61,7 +80,7 @@ func TestStrictHandlerRefusesWritesWithoutAnXID(t *testing.T) {
 	strict := accede.StrictHandler(echoXID)
 	equal(t, serve(strict, "POST").Code, 400)
 	equal(t, serve(strict, "GET").Code, 200)
-	equal(t, serve(strict, "POST", accede.Header, someXID).Body.String(), someXID)
+	equal(t, serve(strict, "POST", joining(someXID)...).Body.String(), someXID)
 }
 
 func TestTransportFollowsRedirectsAndLeavesTheRequestAlone(t *testing.T) {
@@ -97,7 +116,7 @@ func TestDeadlineTravelsThroughACalledService(t *testing.T) {
 		equal(t, len(headers), 0)
 		return nil
 	}, accede.WithTimeout(time.Hour)))
-	headers := serve(forward, "POST", accede.Header, someXID, accede.DeadlineHeader, "900000", accede.DeadlineHeader, "0").Header()
+	headers := serve(forward, "POST", joining(someXID, accede.DeadlineHeader, "900000", accede.DeadlineHeader, "0")...).Header()
 	equal(t, left(headers), 0)
 	for _, value := range []string{"", "-1", "+1", "1.5", "4294967296"} {
 		equal(t, serve(forward, "POST", accede.Header, someXID, accede.DeadlineHeader, value).Code, 400)

@@ -155,7 +155,10 @@ func TestRequestThatLostItsXIDIsUnmarkedInAProcessWithoutOne(t *testing.T) {
 		refused(t, write(outliving))
 		check(t, write(nowhere))
 	}
-	serve(accede.Handler(echoXID), "GET", accede.Header, "0000000000000001")
+	// An outsider cannot change what this process may write.
+	equal(t, serve(accede.Handler(echoXID), "GET", accede.Header, "0000000000000001").Code, http.StatusBadRequest)
+	check(t, write(nowhere))
+	serve(accede.Handler(echoXID), "GET", joining("0000000000000001")...)
 	refused(t, write(nowhere))
 }
 

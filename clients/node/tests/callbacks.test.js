@@ -7,7 +7,7 @@ import express from "express";
 import fastify from "fastify";
 
 import { actions, app, BASE, deliver, newXid, RECEIVER, recorded, signed } from "./callbacks.js";
-import { connectionString, INSERT, newPool, serve, warning } from "./support.js";
+import { connectionString, INSERT, joining, newPool, serve, warning } from "./support.js";
 
 /** Each resolves to the further arguments of `deliver`. */
 const MOUNTS = {
@@ -22,7 +22,7 @@ const MOUNTS = {
     await server.register(fastifyPlugin, { strict: true });
     await server.register(actions.fastifyPlugin(), { prefix: "/accede" });
     server.post("/echo", (request) => request.body);
-    const headers = { "x-accede-xid": newXid() };
+    const headers = joining(newXid());
     const echo = await server.inject({ method: "POST", url: "/echo", headers, payload: { a: 1 } });
     assert.deepEqual(echo.json(), { a: 1 });
     return [`${await server.listen({ port: 0, host: "127.0.0.1" })}/accede`];

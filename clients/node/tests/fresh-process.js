@@ -211,8 +211,9 @@ const PROGRAMS = {
   },
 
   async "a request's events have the XID that earlier middleware has added"() {
+    const headers = await accede().withXid(XID, accede().xidHeaders);
     const app = require("express")().use((request, _, next) => {
-      request.headers["x-accede-xid"] = XID;
+      Object.assign(request.headers, headers);
       next();
     });
     app.use(accede().middleware(), (request, response) => {

@@ -21,6 +21,7 @@ import {
   emails,
   INSERT,
   installCommitFaults,
+  joining,
   locally,
   newPool,
   rolledBack,
@@ -148,6 +149,8 @@ test("a strict server refuses missing and invalid XIDs, but answers health check
   const metadata = new grpc.Metadata();
   metadata.set("x-accede-xid", "x");
   await assert.rejects(unary("x", metadata), { code: INVALID_ARGUMENT });
+  metadata.set("x-accede-xid", await transaction("victim", (xid) => xid));
+  await assert.rejects(unary("x", metadata), { code: INVALID_ARGUMENT, details: /x-accede-proof/ });
   assert.equal(await check("x"), "serving");
 });
 
@@ -319,7 +322,7 @@ test("a repeat of a call that has written and succeeded does not run", async (t)
   const shop = await connect(t, { unary });
   const interceptors = [(options, next) => new grpc.InterceptingCall(next(options))];
   await rolledBack(async (xid) => {
-    const metadata = grpc.Metadata.fromHttp2Headers({ "x-accede-xid": xid, "x-accede-call": "a" });
+    const metadata = grpc.Metadata.fromHttp2Headers({ ...joining(xid), "x-accede-call": "a" });
     await shop.unary("x", metadata, { interceptors });
     const repeat = shop.unary("x", metadata, { interceptors });
     await assert.rejects(repeat, { code: ABORTED, details: /was repeated/ });

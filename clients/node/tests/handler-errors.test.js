@@ -12,7 +12,7 @@ const program = (listener) => `
   import { once } from "node:events";
   import { createServer } from "node:http";
   import { setTimeout as sleep } from "node:timers/promises";
-  import { middleware } from "accede";
+  import { middleware, withXid, xidHeaders } from "accede";
 
   const join = middleware();
   const failAfter = (awaited) => async (request, response) => {
@@ -39,7 +39,7 @@ const program = (listener) => `
   await once(server, "listening");
   let events;
   for (const event of ["unhandledRejection", "uncaughtException"]) process.on(event, () => events.push(event));
-  const xid = { "x-accede-xid": process.argv[1] };
+  const xid = await withXid(process.argv[1], xidHeaders);
   for (const headers of [{}, xid, { ...xid, "x-accede-call": "1" }]) {
     events = [];
     // An exception breaks the parser of its connection.

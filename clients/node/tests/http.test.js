@@ -15,7 +15,16 @@ import {
 } from "accede";
 import express from "express";
 
-import { checkXidsStayApart, newPool, OTHER_XID, serve, serveJoined, XID } from "./support.js";
+import {
+  checkXidsStayApart,
+  joining,
+  newPool,
+  OTHER_XID,
+  proofOf,
+  serve,
+  serveJoined,
+  XID,
+} from "./support.js";
 
 const EVENT_STREAM = { "content-type": "text/event-stream" };
 const fetch = instrumentFetch();
@@ -71,7 +80,7 @@ test("headers are read by the protocol's rules", async (t) => {
       "400 header x-accede-deadline-ms",
     ]),
   ]) {
-    const answer = await ask(url, { headers });
+    const answer = await ask(url, { headers: { ...headers, ...proofOf(XID) } });
     assert.ok(answer.startsWith(expected), `${JSON.stringify(headers)}: ${answer}`);
   }
 });
@@ -80,13 +89,14 @@ test("strict middleware refuses only writes without an XID", async (t) => {
   const url = await serveJoined(t, showXid, { strict: true });
   assert.equal(await ask(url, { method: "GET" }), "200 none");
   assert.match(await ask(url, { method: "POST" }), /^400 this service requires a transaction/);
-  assert.equal(await ask(url, { method: "POST", headers: { tx_xid: XID } }), `200 ${XID}`);
+  const headers = { tx_xid: XID, ...proofOf(XID) };
+  assert.equal(await ask(url, { method: "POST", headers }), `200 ${XID}`);
 });
 
 test("a request inherits no XID from its connection or its server", async (t) => {
   const url = await withXid(OTHER_XID, () => serveJoined(t, showXid));
   const agent = new Agent({ keepAlive: true, maxSockets: 1 });
-  assert.equal(await ask(url, { agent, headers: { "x-accede-xid": XID } }), `200 ${XID}`);
+  assert.equal(await ask(url, { agent, headers: joining(XID) }), `200 ${XID}`);
   assert.equal(await ask(url, { agent }), "200 none");
 });
 
@@ -95,7 +105,7 @@ test("the XID reaches the events of a body that comes late", async (t) => {
     response.writeHead(200, EVENT_STREAM).flushHeaders();
     request.resume().on("end", () => showXid(request, response));
   });
-  const request = httpRequest(url, { method: "POST", headers: { "x-accede-xid": XID } });
+  const request = httpRequest(url, { method: "POST", headers: joining(XID) });
   request.flushHeaders();
   const [response] = await once(request, "response");
   request.end("late");
@@ -109,7 +119,7 @@ test("the XID reaches the events of a response that the caller abandons", async 
     response.on("close", () => report(currentXid()));
     response.writeHead(200, EVENT_STREAM).flushHeaders();
   });
-  const request = httpRequest(url, { headers: { "x-accede-xid": XID } }).end();
+  const request = httpRequest(url, { headers: joining(XID) }).end();
   (await once(request, "response"))[0].destroy();
   assert.equal(await seen, XID);
 });

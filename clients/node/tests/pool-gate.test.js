@@ -14,6 +14,7 @@ import {
   barrier,
   eventually,
   gate,
+  joining,
   locally,
   newPool,
   relay,
@@ -146,7 +147,7 @@ test("abandoned requests, failed checkouts and lost connections leave the gate",
   const url = await serveJoined(t, (request) =>
     pool.query("SELECT 1").then(() => request.socket.destroy()),
   );
-  await assert.rejects(fetch(url, { headers: { "x-accede-xid": XID } }));
+  await assert.rejects(fetch(url, { headers: joining(XID) }));
   await coordinator.transaction("test", () => pool.query("SELECT 1")).finally(leaked.release);
 });
 

@@ -28,6 +28,7 @@ import {
   heedlessFetch as fetch,
   INSERT,
   installCommitFaults,
+  joining,
   locally,
   newPool,
   rolledBack,
@@ -38,7 +39,7 @@ import {
 
 const MIB = 1024 * 1024;
 const TEXT = "text ".repeat(1000);
-const inXid = { headers: { "x-accede-xid": XID } };
+const inXid = { headers: joining(XID) };
 const newApp = (...layers) => express().set("env", "test").use(layers);
 
 before(installCommitFaults);
@@ -223,7 +224,7 @@ test("a local transaction that waits for the response fails it only if it has wr
   });
   assert.equal(await ask(`${url}/read`), "200 done");
   const hurried = (xid) =>
-    globalThis.fetch(url, { headers: { "x-accede-xid": xid, "x-accede-deadline-ms": "300" } });
+    globalThis.fetch(url, { headers: { ...joining(xid), "x-accede-deadline-ms": "300" } });
   assert.match(await (await transaction("test", hurried)).text(), /still open/);
 });
 

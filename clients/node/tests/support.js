@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { randomUUID } from "node:crypto";
+import { createHmac, randomUUID } from "node:crypto";
 import { on, once } from "node:events";
 import { createServer } from "node:http";
 import { text } from "node:stream/consumers";
@@ -166,6 +166,22 @@ export function relay(t, fault) {
     if (!fault(request.url.split("/").at(-1), response, body))
       response.writeHead(passed.status).end(body);
   });
+}
+
+const checked = await fetch(`${process.env.ACCEDE_COORDINATOR}/accede.v1.Calls/CheckProof`, {
+  method: "POST",
+  headers: { "content-type": "application/json" },
+  body: "{}",
+});
+const proofKey = Buffer.from((await checked.json()).proof_key, "base64");
+
+export function proofOf(xid) {
+  return { "x-accede-proof": createHmac("sha256", proofKey).update(xid).digest("hex").slice(0, 32) };
+}
+
+/** The headers with which a caller joins a transaction. */
+export function joining(xid) {
+  return { "x-accede-xid": xid, ...proofOf(xid) };
 }
 
 /** Sends the XID, and lets the transaction commit even after a response that forbids it. */

@@ -1,7 +1,10 @@
 """What the tests share: the harness's servers, and ways to look at them."""
 
 import asyncio
+import base64
 import contextvars
+import functools
+import hmac
 import json
 import os
 import socket
@@ -87,12 +90,30 @@ def hidden_insert(email):
     return f"WITH added AS ({insert(email)} RETURNING 1) SELECT * FROM added"
 
 
+@functools.cache
+def _proof_key():
+    return base64.b64decode(post("/accede.v1.Calls/CheckProof", {}).json()["proof_key"])
+
+
+def proof(xid):
+    return hmac.digest(_proof_key(), xid.encode(), "sha256")[:16].hex()
+
+
+def joining(xid):
+    """The headers with which a caller joins a transaction."""
+    return {"x-accede-xid": xid, "x-accede-proof": proof(xid)}
+
+
+def joining_environ(xid):
+    return {"HTTP_X_ACCEDE_XID": xid, "HTTP_X_ACCEDE_PROOF": proof(xid)}
+
+
 @contextmanager
 def called():
     """Plays a caller: gives the headers of a new transaction, which commits at the block's end."""
     coordinator = accede.Coordinator()
     xid = coordinator.begin("caller")
-    yield {"x-accede-xid": xid}
+    yield joining(xid)
     coordinator.commit(xid)
 
 
@@ -191,7 +212,7 @@ def after_request(xid):
         start_response("200 OK", [])
         return []
 
-    contexts, environ = [], {"REQUEST_METHOD": "POST", "HTTP_X_ACCEDE_XID": xid}
+    contexts, environ = [], {"REQUEST_METHOD": "POST", **joining_environ(xid)}
     accede.wsgi.XidMiddleware(app)(environ, lambda *head: None)
     return contexts[0]
 

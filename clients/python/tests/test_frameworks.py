@@ -24,6 +24,7 @@ from support import (
     asgi_server,
     emails,
     insert,
+    joining,
     rolled_back,
     unique,
     wait_for,
@@ -154,7 +155,7 @@ def test_django_around_a_request(client, has_xid, view, write, django_hooks, mon
     monkeypatch.setitem(SCRIPTS, "view", views[view])
     xid = accede.Coordinator().begin("caller") if has_xid else None
     with DJANGO_CLIENTS[client]() as post:
-        post("/scripted/view", headers={"x-accede-xid": xid} if xid else {})
+        post("/scripted/view", headers=joining(xid) if xid else {})
         wait_for(lambda: "finished" in write.tried)
     own = {"plain": {"close", "log"}, "stream": set(), "fail": {"exception", "log"}}[view]
     assert write.tried == {"started", "outer", "finished", *own}
@@ -199,7 +200,7 @@ def test_fastapis_handler_for_all_exceptions(is_async, has_xid, write):
     app.post("/")(lambda: 1 / 0)
     with rolled_back() as xid, ThreadPoolExecutor(1) as thread:
         post = TestClient(app, raise_server_exceptions=False).post
-        headers = {"x-accede-xid": xid} if has_xid else {}
+        headers = joining(xid) if has_xid else {}
         assert thread.submit(post, "/", headers=headers).result().text == "sorry"
     assert write.kept == {"handler", "background"}
 

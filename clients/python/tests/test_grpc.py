@@ -8,7 +8,18 @@ from contextlib import suppress
 import grpc
 import pytest
 from grpc import StatusCode, aio
-from support import CONFLICT, XID, connect, emails, insert, rolled_back, run_late, unique, wait_for
+from support import (
+    CONFLICT,
+    XID,
+    connect,
+    emails,
+    insert,
+    joining,
+    rolled_back,
+    run_late,
+    unique,
+    wait_for,
+)
 
 import accede.grpc
 from accede._context.scope import current_scope
@@ -166,11 +177,12 @@ def test_refuses_a_success_that_does_not_confirm_the_xid(call, monkeypatch):
 def test_pending_work_and_bad_metadata_are_refused(call):
     with accede.transaction("test") as xid:
         pass
-    joined = (("x-accede-xid", xid), ("x-accede-deadline-ms", "50"))
+    joined = (*joining(xid).items(), ("x-accede-deadline-ms", "50"))
     for metadata, code in [
         (joined, StatusCode.ABORTED),
         ((), StatusCode.FAILED_PRECONDITION),
         ((("x-accede-xid", "17"),), StatusCode.INVALID_ARGUMENT),
+        ((("x-accede-xid", xid),), StatusCode.INVALID_ARGUMENT),
     ]:
         with pytest.raises(grpc.RpcError) as raised:
             call("unary_unary", f"leave-open {unique()}", metadata=metadata)
@@ -209,7 +221,7 @@ def test_an_error_after_a_write_rolls_back(call):
     ]:
         xid = accede.Coordinator().begin("caller")
         with pytest.raises(grpc.RpcError) as raised:
-            call("unary_unary", text, metadata=(("x-accede-xid", unknown or xid),))
+            call("unary_unary", text, metadata=(*joining(unknown or xid).items(),))
         assert ("x-accede-written", written) in list(raised.value.trailing_metadata())
         assert (raised.value.code().name, accede.outcome(xid)) == (code, outcome)
 

@@ -28,6 +28,7 @@ from support import (
     asgi_server,
     ended,
     http_server,
+    proof,
     rolled_back,
     run_late,
     wsgi_server,
@@ -77,6 +78,7 @@ def call(request):
         connection.putrequest(method, "/xid")
         for name, value in headers:
             connection.putheader(name, value)
+        connection.putheader("x-accede-proof", proof(XID))
         connection.endheaders()
         response = connection.getresponse()
         joined = XID if headers and response.status == 200 else None
@@ -122,8 +124,16 @@ def test_invalid_headers_are_refused(call, headers, problem):
     assert problem in text
 
 
+def test_an_xid_without_its_proof_is_refused(call):
+    with accede.transaction("victim") as xid:
+        status, text = call([(HEADER, xid)])
+    assert status == 400
+    assert "x-accede-proof" in text
+
+
 def respond(app, **environ):
-    return accede.wsgi.XidMiddleware(app)({"REQUEST_METHOD": "POST", **environ}, lambda *_: None)
+    environ = {"REQUEST_METHOD": "POST", "HTTP_X_ACCEDE_PROOF": proof(XID), **environ}
+    return accede.wsgi.XidMiddleware(app)(environ, lambda *_: None)
 
 
 def test_the_seata_header():

@@ -28,6 +28,7 @@ from support import (
     emails,
     ended,
     insert,
+    joining,
     relay,
     run_late,
     unique,
@@ -62,7 +63,8 @@ async def serve(handle, xid):
     async def send(message):
         assert message.get("status", 200) == 200
 
-    results, headers = [], [(b"x-accede-xid", xid.encode())] if xid else []
+    given = joining(xid) if xid else {}
+    results, headers = [], [(name.encode(), value.encode()) for name, value in given.items()]
     request = {"type": "http", "method": "POST", "headers": headers}
     await accede.asgi.XidMiddleware(app)(request, None, send)
     return results[0]

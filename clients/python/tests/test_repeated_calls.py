@@ -16,7 +16,7 @@ from django.http import HttpResponse
 from grpc import aio
 from requests.adapters import HTTPAdapter, Retry
 from starlette.responses import Response
-from support import XID, asgi_server, connect, http_server, insert, unique, wsgi_server
+from support import XID, asgi_server, connect, http_server, insert, joining, unique, wsgi_server
 
 import accede.aiohttp
 import accede.asgi
@@ -100,13 +100,13 @@ def send(request):
     """`send(xid, call_id)` returns the status, as HTTP has it, and the headers."""
 
     def over_http(xid, call_id):
-        headers = {"x-accede-xid": xid, CALL: call_id, "connection": "close"}
+        headers = {**joining(xid), CALL: call_id, "connection": "close"}
         response = client.post(f"{url}/scripted/repeated?{unique()}", headers=headers)
         return response.status_code, response.headers
 
     async def over_grpc(xid, call_id):
         async with grpc_server(request.param) as address:
-            return await asyncio.to_thread(call, address, [("x-accede-xid", xid), (CALL, call_id)])
+            return await asyncio.to_thread(call, address, [*joining(xid).items(), (CALL, call_id)])
 
     def call(address, metadata):
         with grpc.insecure_channel(address, OPTIONS) as channel:
@@ -140,7 +140,7 @@ def test_a_call_is_repeated_only_until_it_has_written(send, caplog):
 @pytest.mark.parametrize("kind", ["wsgi", "asgi", "django"])
 def test_a_request_that_is_passed_on_runs_once_in_each_service(kind, monkeypatch):
     def post(url, call_id):
-        headers = {"x-accede-xid": xid, CALL: call_id}
+        headers = {**joining(xid), CALL: call_id}
         return httpx.post(f"{url}/scripted/passing", headers=headers, trust_env=False)
 
     def pass_on(call_id):
@@ -180,8 +180,8 @@ def test_a_grpc_handler_sees_an_id_that_it_can_pass_on(kind):
     async def main():
         async with grpc_server(kind) as address, aio.insecure_channel(address, OPTIONS) as channel:
             call = channel.unary_unary("/test/run")
-            onward = (await call(b"", metadata=[("x-accede-xid", xid), (CALL, "a")])).decode()
-            await call(b"", metadata=[("x-accede-xid", xid), (CALL, onward)])
+            onward = (await call(b"", metadata=[*joining(xid).items(), (CALL, "a")])).decode()
+            await call(b"", metadata=[*joining(xid).items(), (CALL, onward)])
 
     xid, script[:] = accede.Coordinator().begin("caller"), [write, write]
     asyncio.run(main())
@@ -191,7 +191,7 @@ def test_a_grpc_handler_sees_an_id_that_it_can_pass_on(kind):
 def test_a_refusal_does_not_hide_the_error_of_a_grpc_handler(monkeypatch, caplog):
     async def main():
         async with grpc_server("aio") as address, aio.insecure_channel(address, OPTIONS) as channel:
-            metadata = [("x-accede-xid", accede.Coordinator().begin("caller")), (CALL, "a")]
+            metadata = [*joining(accede.Coordinator().begin("caller")).items(), (CALL, "a")]
             return await channel.unary_unary("/test/run")(b"", metadata=metadata).code()
 
     monkeypatch.setattr("accede._calls.response.Verdict._roll_back", lambda *_: "unconfirmed")
@@ -224,9 +224,7 @@ def test_a_request_that_may_still_write_is_not_released(monkeypatch):
     with connect() as connection:
         for step in (leave_open, cancel, lambda: "no response"):
             script[:], xid = [step], accede.Coordinator().begin("caller")
-            headers = httpx.Headers(
-                {"x-accede-xid": xid, CALL: "a", "x-accede-deadline-ms": "0"}
-            ).raw
+            headers = httpx.Headers({**joining(xid), CALL: "a", "x-accede-deadline-ms": "0"}).raw
             request = {"type": "http", "method": "POST", "headers": headers}
             with suppress(asyncio.CancelledError):
                 asyncio.run(accede.asgi.XidMiddleware(app)(request, None, ignore))

@@ -27,6 +27,8 @@ from support import (
     connect_asyncpg,
     emails,
     insert,
+    joining,
+    joining_environ,
     unique,
     wait_for,
     wsgi_server,
@@ -423,7 +425,7 @@ def test_a_failure_after_a_write_rolls_back_first(serve, client, status, kind, f
 
     xid, url = accede.Coordinator().begin("caller"), serve(body, {"content-type": kind}, status)
     with suppress(httpx.TransportError):
-        client.post(url, headers={"x-accede-xid": xid, "connection": "close"})
+        client.post(url, headers={**joining(xid), "connection": "close"})
     assert accede.outcome(xid) is accede.Outcome.ROLLED_BACK
 
 
@@ -445,7 +447,7 @@ def test_a_caller_may_leave_a_stream_that_has_written():
 
 def test_a_forwarded_mark_of_a_write_is_replaced(serve, client):
     url = serve(lambda: iter([b"own"]), {"X-Accede-Written": "1"}, 503)
-    response = client.post(url, headers={"x-accede-xid": XID})
+    response = client.post(url, headers=joining(XID))
     assert (response.status_code, response.headers["x-accede-written"]) == (503, "0")
 
 
@@ -480,7 +482,7 @@ def test_a_request_that_is_safe_to_repeat_may_fail_after_a_write(status):
 
     heads = []
     with called() as headers, suppress(AbortError):
-        environ = {"REQUEST_METHOD": "POST", "HTTP_X_ACCEDE_XID": headers["x-accede-xid"]}
+        environ = {"REQUEST_METHOD": "POST", **joining_environ(headers["x-accede-xid"])}
         accede.wsgi.XidMiddleware(app)(environ, lambda _, fields: heads.append(dict(fields)))
     expected = {200: ["1"], None: []}.get(status, ["0"])
     assert [head["x-accede-written"] for head in heads] == expected

@@ -62,8 +62,8 @@ def _called_twice(count: int, world: World) -> None:
 
     def place(number: int) -> None:
         xid = world.begin()
-        _run(_replica(world, number), _TAKE, {"x-accede-xid": xid})
-        _run(_replica(world, number + 1), _save(number), {"x-accede-xid": xid})
+        _run(_replica(world, number), _TAKE, world.joining(xid))
+        _run(_replica(world, number + 1), _save(number), world.joining(xid))
         world.commit(xid)
 
     place_all(world, count, place)

@@ -8,6 +8,7 @@ import json
 import time
 import uuid
 from collections.abc import Callable, Mapping
+from functools import cached_property
 from itertools import cycle
 from typing import Any
 
@@ -46,14 +47,23 @@ class World:
                 self.await_entry(step[1])
         return result
 
+    def joining(self, xid: str) -> dict[str, str]:
+        """The headers with which a caller joins a transaction."""
+        proof = hmac.digest(self._proof_key, xid.encode(), "sha256")[:16].hex()
+        return {"x-accede-xid": xid, "x-accede-proof": proof}
+
+    @cached_property
+    def _proof_key(self) -> bytes:
+        return base64.b64decode(self._ask("Calls/CheckProof")["proof_key"])
+
     def call(self, xid: str, *steps: Step, call_id: str | None = None) -> web.Response:
-        headers = {"x-accede-xid": xid, **({"x-accede-call": call_id} if call_id else {})}
+        headers = {**self.joining(xid), **({"x-accede-call": call_id} if call_id else {})}
         return web.post(self.callee_url, json.dumps(steps).encode(), headers)
 
     def post(
         self, path: str, xid: str | None = None, on_head: Callable[[], object] = lambda: None
     ) -> web.Response:
-        headers = {"x-accede-xid": xid} if xid else {}
+        headers = self.joining(xid) if xid else {}
         # These routes read no body, and Werkzeug's server may wait forever for the end of one.
         return web.post(self.servers.service + path, b"", headers, on_head)
 
@@ -94,8 +104,10 @@ class World:
         assert response.status == 200, response
         return dict(json.loads(response.body))
 
-    def begin(self) -> str:
-        begun = self._ask("Transactions/Begin", name="runner", timeoutMs=60_000)
+    def begin(self, require_proof: bool = True) -> str:
+        begun = self._ask(
+            "Transactions/Begin", name="runner", timeoutMs=60_000, requireProof=require_proof
+        )
         return f"{int(begun['xid']):016x}"
 
     def commit(self, xid: str) -> None:

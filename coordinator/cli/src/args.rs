@@ -202,7 +202,8 @@ Examples:
     Repair(Repair),
     /// Begin a transaction and print its id, for scripts and experiments.
     #[command(after_help = "\
-Calls join the transaction through the x-accede-xid header. It rolls back when its timeout expires.
+Calls join the transaction through the x-accede-xid header. They need no proof, so anyone who
+reaches a service and guesses the id can join too. It rolls back when its timeout expires.
 
 Example:
   xid=$(accede tx begin --name pay-ann)

@@ -43,6 +43,8 @@ pub(crate) async fn begin(
         name: args.name,
         timeout_ms: u32::try_from(args.timeout.as_millis()).unwrap_or(u32::MAX),
         parent: 0,
+        // A script passes on nothing but the XID.
+        require_proof: false,
     };
     let answer = client.transactions.begin(request).await;
     let bits = answer

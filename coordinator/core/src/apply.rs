@@ -84,6 +84,8 @@ impl State {
             Command::PlaceDatabase(database, place) => cx.place_database(database, *place),
             Command::NameClient(xid, client) => cx.name_client(xid, client),
             Command::NoteRewind(epoch) => cx.note_rewind(epoch),
+            Command::SetProofKey(key) => cx.set_proof_key(key),
+            Command::WaiveProof(xid) => cx.waive_proof(xid),
             Command::Trace(c) => cx.trace(&c),
             Command::DropMessage(c) => cx.drop_message(c),
             Command::ConfigureSubscription(c) => cx.configure_subscription(&c),

@@ -49,7 +49,7 @@ pub const BATCH_VERSION: u8 = 1;
 /// The format level that cluster members compare. Raise it for every new batch or snapshot version,
 /// every new tag, and every change in what an entry does. Such a change takes effect only after
 /// [`Command::RaiseLevel`].
-pub const LEVEL: u32 = 12;
+pub const LEVEL: u32 = 13;
 
 /// The contents of one log entry.
 #[derive(Clone, Debug, PartialEq, Eq)]

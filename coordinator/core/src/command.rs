@@ -146,6 +146,10 @@ pub enum Command {
     NameClient(Xid, Arc<str>),
     /// Records that an agent has seen entries which the leader of this epoch lacks.
     NoteRewind(Epoch),
+    /// Sets the cluster's key for proofs, unless it has one. Later transactions need a proof.
+    SetProofKey([u8; 32]),
+    /// Lets requests join a transaction without a proof, because whoever began it sends none.
+    WaiveProof(Xid),
 }
 
 impl Command {
@@ -171,7 +175,7 @@ impl Command {
             Self::DropMessage(c) => Some(c.xid),
             Self::StartSaga(c) => Some(c.xid),
             Self::Trace(c) => Some(c.xid),
-            Self::NameClient(xid, _) => Some(*xid),
+            Self::NameClient(xid, _) | Self::WaiveProof(xid) => Some(*xid),
             Self::AmendBranch(c) => Some(c.xid),
             Self::BeginKeyed(c) => Some(c.xid),
             Self::AddBranch(c) => Some(c.xid),
@@ -200,6 +204,7 @@ impl Command {
             | Self::ExpectRelay(_)
             | Self::PlaceDatabase(..)
             | Self::NoteRewind(_)
+            | Self::SetProofKey(_)
             | Self::LimitBranches(_)
             | Self::Expire => None,
         }

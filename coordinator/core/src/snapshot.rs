@@ -39,7 +39,7 @@ use crate::{
 /// `WITH_PRE_COMMIT` refers to 3PC's pre-commit phase, and `WITH_SERVICES` to named locks,
 /// idempotency keys and sequences. Version 7 also added traces. Version 11 also added the outages
 /// of subscriptions, version 12 the wall time, and version 14 the mark of a rewound log.
-const SNAPSHOT_VERSION: u8 = 14;
+const SNAPSHOT_VERSION: u8 = 15;
 /// Each `WITH_*` constant is the first snapshot version that contains the feature.
 const WITH_RETENTION: u8 = 2;
 const WITH_ROW_LOCK_MODES: u8 = 2;
@@ -61,6 +61,7 @@ const WITH_SKIPPED_XIDS: u8 = 12;
 const WITH_HELD: u8 = 13;
 const WITH_PLACES: u8 = 14;
 const WITH_CLIENTS: u8 = 14;
+const WITH_PROOFS: u8 = 15;
 /// The oldest version that can still be read.
 const FIRST_VERSION: u8 = 1;
 
@@ -107,6 +108,7 @@ impl State {
             place.put(w);
         });
         w.bool(self.is_rewound);
+        w.option(self.proof_key, |w, key| w.raw(&key));
         services::put_counters(&mut w, self);
         w.varint(self.transactions.len() as u64);
         for xid in self.transactions.xids(&Status::ALL, Walk::Up(None)) {
@@ -190,6 +192,9 @@ impl State {
             let places = r.list(|r| Ok((r.array()?, Place::get(r)?)))?;
             state.places = places.into_iter().collect();
             state.is_rewound = r.bool()?;
+        }
+        if version >= WITH_PROOFS {
+            state.proof_key = r.option(Reader::array)?;
         }
         if version >= WITH_SERVICES {
             services::get_counters(&mut r, &mut state)?;

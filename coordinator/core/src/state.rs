@@ -55,6 +55,8 @@ pub struct State {
     pub(crate) retired_workers: u16,
     /// The log has lost entries, and no operator has recovered it yet.
     pub(crate) is_rewound: bool,
+    /// `None` in logs of format level 12 and earlier.
+    pub(crate) proof_key: Option<[u8; 32]>,
     pub(crate) databases: BTreeMap<Resource, DatabaseId>,
     pub(crate) places: BTreeMap<DatabaseId, Place>,
     /// The databases that send messages, and so need a relay.

@@ -55,6 +55,7 @@ pub struct Transaction {
     pub(crate) trace: Option<Box<TraceParent>>,
     /// Who began the transaction, unless the holder of its worker id did.
     pub(crate) client: Option<Arc<str>>,
+    pub(crate) needs_proof: bool,
     pub(crate) keyed: Option<Box<Keyed>>,
     pub(crate) lock: Option<Box<NamedLock>>,
     /// The named lock that this transaction runs under. Cleared when the transaction ends.
@@ -119,6 +120,7 @@ impl Transaction {
             decided: None,
             trace: None,
             client: None,
+            needs_proof: false,
             keyed: None,
             lock: None,
             under: None,
@@ -141,6 +143,11 @@ impl Transaction {
     #[must_use]
     pub fn parent(&self) -> Option<Xid> {
         self.parent
+    }
+    /// Whether services refuse a request that has this transaction's XID without its proof.
+    #[must_use]
+    pub fn needs_proof(&self) -> bool {
+        self.needs_proof
     }
     /// Returns the current status.
     #[must_use]

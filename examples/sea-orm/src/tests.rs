@@ -1,6 +1,6 @@
 //! Calls the service in global transactions.
 
-use accede_rm_agent::{current_xid, propagate::XID_HEADER, suspend};
+use accede_rm_agent::{current_xid, propagate, suspend};
 use accede_testkit::{BoxError, TestService};
 use actix_web::test::{TestRequest, call_and_read_body, init_service};
 
@@ -15,14 +15,13 @@ fn rollback_restores_stock_and_commit_deducts_it() -> Result<(), BoxError> {
         create_table(&db).await?;
         let app = init_service(App::new().app_data(Data::new(db)).configure(routes)).await;
         let take = async || {
-            let header = (
-                XID_HEADER,
-                current_xid().expect("in a transaction").to_string(),
-            );
-            let request = TestRequest::post()
-                .uri("/products/tea/take")
-                .insert_header(header);
-            // Leave the current transaction for this call, so that only the HTTP header carries the
+            let mut headers = Default::default();
+            propagate::write(&mut headers, current_xid().map(Into::into));
+            let mut request = TestRequest::post().uri("/products/tea/take");
+            for (name, value) in &headers {
+                request = request.insert_header((name.as_str(), value.as_bytes()));
+            }
+            // Leave the current transaction for this call, so that only the HTTP headers carry the
             // XID, as between two services.
             suspend(call_and_read_body(&app, request.to_request())).await
         };

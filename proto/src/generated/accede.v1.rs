@@ -1012,6 +1012,9 @@ pub struct OpenTransactionSession {
     /// Empty if not known yet.
     #[prost(bytes = "bytes", tag = "5")]
     pub cluster_id: ::prost::bytes::Bytes,
+    /// As in BeginRequest, for all transactions of the session.
+    #[prost(bool, tag = "6")]
+    pub require_proof: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CloseTransactionSession {}
@@ -1039,6 +1042,9 @@ pub struct Lease {
     /// client must resend the begin requests above it.
     #[prost(fixed64, tag = "6")]
     pub begun_through: u64,
+    /// See CheckedProof. Only the first lease of a session has it.
+    #[prost(bytes = "bytes", tag = "7")]
+    pub proof_key: ::prost::bytes::Bytes,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Begin {
@@ -1073,11 +1079,21 @@ pub struct BeginRequest {
     pub timeout_ms: u32,
     #[prost(fixed64, tag = "3")]
     pub parent: u64,
+    /// Services refuse a request that has this XID without its proof. Set it unless your calls cannot
+    /// carry the proof, because an XID can be guessed.
+    #[prost(bool, tag = "4")]
+    pub require_proof: bool,
 }
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct BeginResponse {
     #[prost(fixed64, tag = "1")]
     pub xid: u64,
+    /// The value for the header `x-accede-proof`.
+    #[prost(string, tag = "2")]
+    pub proof: ::prost::alloc::string::String,
+    /// See CheckedProof.
+    #[prost(bytes = "bytes", tag = "3")]
+    pub proof_key: ::prost::bytes::Bytes,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CommitRequest {
@@ -5059,6 +5075,9 @@ pub struct Attached {
     pub cluster_id: ::prost::bytes::Bytes,
     #[prost(uint64, tag = "2")]
     pub epoch: u64,
+    /// See CheckedProof.
+    #[prost(bytes = "bytes", tag = "3")]
+    pub proof_key: ::prost::bytes::Bytes,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct RegisterBranch {
@@ -10141,6 +10160,9 @@ pub struct BeginUnderLockRequest {
     pub name: ::prost::alloc::string::String,
     #[prost(uint32, tag = "3")]
     pub timeout_ms: u32,
+    /// As in BeginRequest.
+    #[prost(bool, tag = "4")]
+    pub require_proof: bool,
 }
 /// Generated client implementations.
 pub mod locks_client {
@@ -11703,6 +11725,25 @@ pub mod keys_server {
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ProofCheck {
+    /// 0 asks only for the key.
+    #[prost(fixed64, tag = "1")]
+    pub xid: u64,
+    /// The value of the header `x-accede-proof`, or empty.
+    #[prost(string, tag = "2")]
+    pub proof: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CheckedProof {
+    /// The proof is right, or the transaction was begun without `require_proof`.
+    #[prost(bool, tag = "1")]
+    pub accepted: bool,
+    /// The cluster's secret, which never changes. With it, a client makes and checks proofs itself: a
+    /// proof is the first 16 bytes of the HMAC-SHA256 of the XID's 16 hex digits, in lowercase hex.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub proof_key: ::prost::bytes::Bytes,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CallAttempt {
     #[prost(fixed64, tag = "1")]
     pub xid: u64,
@@ -11741,8 +11782,8 @@ pub mod calls_client {
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
-    /// A called service asks before it runs a request that has the header `x-accede-call`. The leader
-    /// answers from its memory, and logs nothing unless it rolls the transaction back.
+    /// What a called service asks before it runs a request with an XID. The leader logs nothing unless it
+    /// rolls the transaction back.
     #[derive(Debug, Clone)]
     pub struct CallsClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -11823,8 +11864,31 @@ pub mod calls_client {
             self.inner = self.inner.max_encoding_message_size(limit);
             self
         }
-        /// Grants the call to one attempt. Another attempt waits for a release, and without one the
-        /// transaction rolls back. A retry with the same `attempt` gets the same response.
+        /// Says whether a request may join the transaction that it names. It changes nothing.
+        pub async fn check_proof(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ProofCheck>,
+        ) -> std::result::Result<tonic::Response<super::CheckedProof>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/accede.v1.Calls/CheckProof",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("accede.v1.Calls", "CheckProof"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// For an accepted request with the header `x-accede-call`: grants the call to one attempt. Another
+        /// attempt waits for a release, and without one the transaction rolls back. A retry with the same
+        /// `attempt` gets the same response.
         pub async fn start(
             &mut self,
             request: impl tonic::IntoRequest<super::CallAttempt>,
@@ -11877,8 +11941,14 @@ pub mod calls_server {
     /// Generated trait containing gRPC methods that should be implemented for use with CallsServer.
     #[async_trait]
     pub trait Calls: std::marker::Send + std::marker::Sync + 'static {
-        /// Grants the call to one attempt. Another attempt waits for a release, and without one the
-        /// transaction rolls back. A retry with the same `attempt` gets the same response.
+        /// Says whether a request may join the transaction that it names. It changes nothing.
+        async fn check_proof(
+            &self,
+            request: tonic::Request<super::ProofCheck>,
+        ) -> std::result::Result<tonic::Response<super::CheckedProof>, tonic::Status>;
+        /// For an accepted request with the header `x-accede-call`: grants the call to one attempt. Another
+        /// attempt waits for a release, and without one the transaction rolls back. A retry with the same
+        /// `attempt` gets the same response.
         async fn start(
             &self,
             request: tonic::Request<super::CallAttempt>,
@@ -11889,8 +11959,8 @@ pub mod calls_server {
             request: tonic::Request<super::CallAttempt>,
         ) -> std::result::Result<tonic::Response<super::ReleasedCall>, tonic::Status>;
     }
-    /// A called service asks before it runs a request that has the header `x-accede-call`. The leader
-    /// answers from its memory, and logs nothing unless it rolls the transaction back.
+    /// What a called service asks before it runs a request with an XID. The leader logs nothing unless it
+    /// rolls the transaction back.
     #[derive(Debug)]
     pub struct CallsServer<T> {
         inner: Arc<T>,
@@ -11967,6 +12037,49 @@ pub mod calls_server {
         }
         fn call(&mut self, req: http::Request<B>) -> Self::Future {
             match req.uri().path() {
+                "/accede.v1.Calls/CheckProof" => {
+                    #[allow(non_camel_case_types)]
+                    struct CheckProofSvc<T: Calls>(pub Arc<T>);
+                    impl<T: Calls> tonic::server::UnaryService<super::ProofCheck>
+                    for CheckProofSvc<T> {
+                        type Response = super::CheckedProof;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ProofCheck>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Calls>::check_proof(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = CheckProofSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
                 "/accede.v1.Calls/Start" => {
                     #[allow(non_camel_case_types)]
                     struct StartSvc<T: Calls>(pub Arc<T>);

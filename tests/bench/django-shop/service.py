@@ -97,7 +97,9 @@ class Caller:
             yield {}
             return
         xid = self._coordinator.begin("shop", timeout=300)
-        yield {"x-accede-xid": xid, "x-accede-call": secrets.token_hex(8)}
+        with accede.use_xid(xid):
+            headers = accede.outgoing_headers()
+        yield {**headers, "x-accede-call": secrets.token_hex(8)}
         self._coordinator.commit(xid)
 
     def _send(self, method: str, path: str, headers: dict[str, str] | None = None) -> None:

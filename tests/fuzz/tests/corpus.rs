@@ -348,6 +348,7 @@ fn transaction_bodies(xid: u64) -> Vec<transaction_request::Body> {
             worker: 3,
             has_worker: true,
             cluster_id: vec![7; 16].into(),
+            require_proof: false,
         }),
         Body::Begin(v1::Begin {
             xid,

@@ -107,6 +107,7 @@ pub fn attached(cluster: &[u8]) -> Body {
     Body::Attached(Attached {
         cluster_id: cluster.to_vec().into(),
         epoch: 1,
+        ..Attached::default()
     })
 }
 

@@ -400,6 +400,7 @@ impl State {
             ceiling_ms: self.floor_ms + 1_000_000,
             ttl_ms: self.script.ttl_ms,
             cluster_id: vec![3; 16].into(),
+            proof_key: vec![4; 32].into(),
             begun_through: self
                 .begun
                 .iter()

@@ -91,7 +91,7 @@ class BufferedResponseTest {
 
     private HttpRequest request(Handler next) {
         handler = next;
-        return HttpRequest.newBuilder(CONTAINER.url("/any/")).header(Xid.HEADER, xid.toString())
+        return HttpRequest.newBuilder(CONTAINER.url("/any/")).headers(Support.joining(xid))
                 .POST(HttpRequest.BodyPublishers.noBody()).build();
     }
 

@@ -196,6 +196,10 @@ class GrpcTest {
         callback.put(Metadata.Key.of("webhook-id", Metadata.ASCII_STRING_MARSHALLER), "0000000000000007-1-run");
         assertEquals(Status.Code.INVALID_ARGUMENT,
                 failure(MetadataUtils.newAttachHeadersInterceptor(callback), "no XID").getCode());
+        var guessed = new Metadata();
+        guessed.put(Metadata.Key.of(Xid.HEADER, Metadata.ASCII_STRING_MARSHALLER), new Xid(7).toString());
+        Support.assertContains(Support.PROOF,
+                failure(MetadataUtils.newAttachHeadersInterceptor(guessed), "no XID").getDescription());
         rows.expect();
     }
 

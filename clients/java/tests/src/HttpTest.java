@@ -59,7 +59,8 @@ class HttpTest {
     }
 
     private static HttpRequest request(String method, String path, String... headers) {
-        var request = HttpRequest.newBuilder(CONTAINER.url(path)).method(method, HttpRequest.BodyPublishers.noBody());
+        var request = HttpRequest.newBuilder(CONTAINER.url(path)).method(method, HttpRequest.BodyPublishers.noBody())
+                .header(Support.PROOF, Support.proof(XID));
         return (headers.length == 0 ? request : request.headers(headers)).build();
     }
 

@@ -95,7 +95,7 @@ class LateWorkTest {
             work.run();
             carried.complete(XidContext.carry(task));
         };
-        var request = HttpRequest.newBuilder(CONTAINER.url("/any/")).header(Xid.HEADER, xid.toString()).build();
+        var request = HttpRequest.newBuilder(CONTAINER.url("/any/")).headers(Support.joining(xid)).build();
         assertEquals(200, HTTP.send(request, BodyHandlers.discarding()).statusCode());
         return carried.get();
     }

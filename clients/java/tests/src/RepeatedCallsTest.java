@@ -79,6 +79,7 @@ class RepeatedCallsTest {
                 return;
             }
             var passed = request("POST", "passes-on?last").header(Xid.HEADER, request.getHeader(Xid.HEADER))
+                    .header(Support.PROOF, request.getHeader(Support.PROOF))
                     .header(StrictCall.ID_HEADER, request.getHeaders("X-Accede-Call").nextElement());
             var answer = HTTP.sendAsync(passed.build(), BodyHandlers.discarding()).join();
             response.setStatus(answer.statusCode());
@@ -113,7 +114,7 @@ class RepeatedCallsTest {
     }
 
     private static HttpResponse<String> send(String method, String route, String callId) throws Exception {
-        var request = request(method, route).header(Xid.HEADER, Support.xid().toString());
+        var request = request(method, route).headers(Support.joining(Support.xid()));
         return HTTP.send(request.header(StrictCall.ID_HEADER, callId).build(), BodyHandlers.ofString());
     }
 

@@ -27,6 +27,7 @@ import org.junit.jupiter.api.function.Executable;
 /** What the tests share. They use the library as a service would, and need clients/testing/with-proxy. */
 final class Support {
     static final Accede ACCEDE = Accede.builder().coordinator(variable("ACCEDE_COORDINATOR")).build();
+    static final String PROOF = "x-accede-proof";
     static final Exception SOLD_OUT = new Exception("sold out");
     /** Set in a JVM whose tests need one that has never had an XID. */
     static final String FRESH = "ACCEDE_TEST_FRESH";
@@ -47,6 +48,15 @@ final class Support {
 
     static Xid xid() {
         return XidContext.current().orElse(null);
+    }
+
+    /** Returns the headers with which a caller joins a transaction, as names and values in turn. */
+    static String[] joining(Xid xid) {
+        return new String[] {Xid.HEADER, xid.toString(), PROOF, proof(xid)};
+    }
+
+    static String proof(Xid xid) {
+        return XidContext.with(xid, () -> XidContext.outgoingHeaders().get(PROOF));
     }
 
     static Process cli(Path directory, String arguments) throws IOException {

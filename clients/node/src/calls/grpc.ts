@@ -39,6 +39,7 @@ import {
   refuseLateCall,
   strictnessOf,
 } from "./outgoing.js";
+import { checkProof } from "./proof-check.js";
 
 const OK = 0;
 const INVALID_ARGUMENT = 3;
@@ -213,6 +214,10 @@ function joinCall(call: ServerCall, method: Method, options: MiddlewareOptions):
       call.sendStatus({ ...last, metadata: confirming(last.metadata) });
     });
   };
+  const refuse = (error: unknown): void => {
+    const code = error instanceof XidMissing ? FAILED_PRECONDITION : INVALID_ARGUMENT;
+    call.sendStatus({ code, details: messageOf(error) });
+  };
   return {
     sendMetadata,
     sendStatus,
@@ -222,31 +227,46 @@ function joinCall(call: ServerCall, method: Method, options: MiddlewareOptions):
           listener[event](value);
         });
       };
+      const admit = (): void => {
+        try {
+          context = contextOf(headersOf(received), isSafe, options);
+        } catch (error) {
+          refuse(error);
+          return;
+        }
+        if (isOutside(context)) {
+          if (!isSafe && isFromTransaction(headersOf(received)))
+            endSuspicion = processState.noteSuspectRequest();
+        } else if (!isOrdinary(context)) {
+          if (isJoinedAlready(context)) context = currentScope();
+          else joined = new JoinedRequest(context, `the gRPC call ${method.path}`);
+        }
+        if (joined?.scope.callId) received.set(CALL_HEADER, onwardCallId(joined.scope.callId));
+        // No message arrives meanwhile, because the library reads only after the metadata.
+        const starting = joined?.start(`POST ${method.path}`);
+        if (!starting) forward("onReceiveMetadata")(received);
+        void starting?.then((mayRun) => {
+          if (mayRun && !isCanceled) forward("onReceiveMetadata")(received);
+          // A refusal turns this into ABORTED, and a canceled call is released.
+          else sendStatus({ code: OK, details: "" });
+        });
+      };
       call.start({
         onReceiveMetadata(metadata) {
           received = metadata as Metadata;
+          let checking;
           try {
-            context = contextOf(headersOf(received), isSafe, options);
+            checking = checkProof(headersOf(received));
           } catch (error) {
-            const code = error instanceof XidMissing ? FAILED_PRECONDITION : INVALID_ARGUMENT;
-            call.sendStatus({ code, details: messageOf(error) });
+            refuse(error);
             return;
           }
-          if (isOutside(context)) {
-            if (!isSafe && isFromTransaction(headersOf(received)))
-              endSuspicion = processState.noteSuspectRequest();
-          } else if (!isOrdinary(context)) {
-            if (isJoinedAlready(context)) context = currentScope();
-            else joined = new JoinedRequest(context, `the gRPC call ${method.path}`);
-          }
-          if (joined?.scope.callId) received.set(CALL_HEADER, onwardCallId(joined.scope.callId));
-          // No message arrives meanwhile, because the library reads only after the metadata.
-          const starting = joined?.start(`POST ${method.path}`);
-          if (!starting) forward("onReceiveMetadata")(metadata);
-          void starting?.then((mayRun) => {
-            if (mayRun && !isCanceled) forward("onReceiveMetadata")(metadata);
-            // A refusal turns this into ABORTED, and a canceled call is released.
-            else sendStatus({ code: OK, details: "" });
+          if (!checking) admit();
+          void checking?.then((refusal) => {
+            if (isCanceled) return;
+            const code = refusal?.status === 400 ? INVALID_ARGUMENT : ABORTED;
+            if (refusal) call.sendStatus({ code, details: refusal.text });
+            else admit();
           });
         },
         onReceiveMessage: forward("onReceiveMessage"),

@@ -5,8 +5,11 @@ import { messageOf } from "../context/errors.js";
 import type { Scope } from "../context/scope.js";
 import { parseXid, quoted } from "../context/xid.js";
 import { newScope } from "../coordinator/new-scope.js";
+import { proofsOf } from "../coordinator/proofs.js";
 
 export const XID_HEADER = "x-accede-xid";
+/** Shows that the sender of an XID has not just guessed it. */
+export const PROOF_HEADER = "x-accede-proof";
 /** Confirms in a response that its request has joined this XID. */
 export const JOINED_HEADER = "x-accede-joined";
 /** The id that all attempts of one call share. A response echoes it. */
@@ -30,6 +33,7 @@ export const CALLBACK_ID: RegExp = /^[0-9a-f]{16}-[0-9]{1,9}-[a-z]+$/;
 export const TRANSACTION_HEADERS: readonly string[] = [
   XID_HEADER,
   SEATA_HEADER,
+  PROOF_HEADER,
   DEADLINE_HEADER,
   CALL_HEADER,
 ];
@@ -76,15 +80,23 @@ export function isActionPath(url: string): boolean {
 }
 
 export function writeHeaders({ xid, deadline }: Scope): Record<string, string> {
-  if (deadline === undefined) return { [XID_HEADER]: xid };
-  const left = Math.max(0, Math.floor(deadline - performance.now()));
-  return { [XID_HEADER]: xid, [DEADLINE_HEADER]: String(left) };
+  const headers: Record<string, string> = { [XID_HEADER]: xid };
+  const proofs = proofsOf(xid);
+  if (proofs.length > 0) headers[PROOF_HEADER] = proofs.join(",");
+  if (deadline !== undefined)
+    headers[DEADLINE_HEADER] = String(Math.max(0, Math.floor(deadline - performance.now())));
+  return headers;
+}
+
+/** Throws if the request names an invalid XID, or several. */
+export function readXid(headers: IncomingHttpHeaders): string | undefined {
+  const named = [XID_HEADER, SEATA_HEADER].flatMap((name) => read(headers, name, parseXid));
+  return only("transactions", named);
 }
 
 /** Returns the transaction that a request names. Throws if its headers are invalid. */
 export function readHeaders(headers: IncomingHttpHeaders): Scope | undefined {
-  const named = [XID_HEADER, SEATA_HEADER].flatMap((name) => read(headers, name, parseXid));
-  const xid = only("transactions", named);
+  const xid = readXid(headers);
   if (xid === undefined) return undefined;
   const left = read(headers, DEADLINE_HEADER, parseMilliseconds);
   const deadline = left.length === 0 ? undefined : performance.now() + Math.min(...left);

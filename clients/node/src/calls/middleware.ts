@@ -14,6 +14,7 @@ import {
 } from "./incoming.js";
 import { JoinedRequest } from "./joined-request.js";
 import { nameOfRequest } from "./outgoing.js";
+import { checkProof, type ProofRefusal } from "./proof-check.js";
 
 // In the global registry, so that a second copy of this package finds it too.
 // That copy may be an older one, so the key and the field `held` keep their names.
@@ -33,13 +34,13 @@ export type Middleware = (
  * Returns middleware for Express, NestJS or `node:http` that runs each request in the transaction
  * that its headers name. It holds that request's response until its work is in the transaction, and
  * otherwise responds with 424. So does a repeat of a call that may have written. A request with
- * invalid headers gets status 400.
+ * invalid headers, or with an XID but not its proof, gets status 400.
  */
 export function middleware(options: MiddlewareOptions = {}): Middleware {
   // Express would otherwise leave every request unanswered.
   if ("headers" in options) throw new TypeError("write app.use(middleware()), with parentheses");
   noteMiddleware(options.localByDefault ?? true);
-  return (request, response: Response, next) => {
+  const admit: Middleware = (request, response: Response, next) => {
     // Express and Fastify may have changed `url`.
     const url = (request as { originalUrl?: string }).originalUrl ?? request.url ?? "";
     const isSafe = isSafeMethod(request.method ?? "");
@@ -48,8 +49,7 @@ export function middleware(options: MiddlewareOptions = {}): Middleware {
     try {
       context = response[BUFFERED]?.context ?? contextOf(request.headers, isSafe, options, url);
     } catch (error) {
-      response.writeHead(400, { "content-type": "text/plain; charset=utf-8" });
-      response.end(messageOf(error));
+      refuse(response, 400, messageOf(error));
       return;
     }
     if (isOrdinary(context)) context = ordinaryContextOf(request, response);
@@ -73,6 +73,28 @@ export function middleware(options: MiddlewareOptions = {}): Middleware {
       else if (!response.headersSent) response.writeHead(200).end();
     });
   };
+  return (request, response: Response, next) => {
+    let checking: Promise<ProofRefusal | undefined> | undefined;
+    try {
+      if (!response[BUFFERED]) checking = checkProof(request.headers);
+    } catch (error) {
+      refuse(response, 400, messageOf(error));
+      return;
+    }
+    if (!checking) admit(request, response, next);
+    void checking?.then((refusal) => {
+      // The caller may have left meanwhile, or a timeout may have responded.
+      if (response.destroyed || response.headersSent) return;
+      if (refusal) refuse(response, refusal.status, refusal.text);
+      // Outside the promise, which would turn an exception of the handler into a rejection.
+      else process.nextTick(admit, request, response, next);
+    });
+  };
+}
+
+function refuse(response: ServerResponse, status: number, text: string): void {
+  response.writeHead(status, { "content-type": "text/plain; charset=utf-8" });
+  response.end(text);
 }
 
 function replaceCallId({ headers, rawHeaders = [] }: Partial<IncomingMessage>, id: string): void {

@@ -14,6 +14,7 @@ import { Outcome, type State } from "../context/outcome.js";
 import { fromDecimal, toDecimal } from "../context/xid.js";
 import { toBase64 } from "./json.js";
 import { currentOverrides } from "./overrides.js";
+import { learnKey } from "./proofs.js";
 import { type CoordinatorOptions, Settings } from "./settings.js";
 import { Transport } from "./transport.js";
 
@@ -56,9 +57,9 @@ export class HttpCalls implements Calls {
         );
       }
       // If a response is lost, the retry leaves an empty transaction behind, which times out.
-      const request = { name, timeout_ms: Math.ceil(timeoutMs) };
-      if (lock) return await this.call("Locks/Begin", { ...request, lock: lock.id }, xidOf);
-      return await this.call("Transactions/Begin", request, xidOf);
+      const request = { name, timeout_ms: Math.ceil(timeoutMs), require_proof: true };
+      if (lock) return await this.call("Locks/Begin", { ...request, lock: lock.id }, readBegun);
+      return await this.call("Transactions/Begin", request, readBegun);
     } catch (cause) {
       const message = `cannot begin transaction ${JSON.stringify(name)}: ${messageOf(cause)}`;
       throw new BeginError(message, { cause });
@@ -168,9 +169,10 @@ export function checkName(name: unknown, of = "transaction"): void {
   }
 }
 
-function xidOf({ xid }: Json): string {
-  if (typeof xid !== "string") throw new Error("the response has no XID");
-  return fromDecimal(xid);
+function readBegun(response: Json): string {
+  if (typeof response.xid !== "string") throw new Error("the response has no XID");
+  learnKey(response);
+  return fromDecimal(response.xid);
 }
 
 const OUTCOMES = new Map<unknown, Outcome>([

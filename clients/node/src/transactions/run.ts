@@ -24,6 +24,7 @@ import {
   rolledBackError,
 } from "../coordinator/client.js";
 import { newScope } from "../coordinator/new-scope.js";
+import { fetchKey, hasKey } from "../coordinator/proofs.js";
 import { Key, type KeyOptions } from "./key.js";
 import { admitLateBegin } from "./late-begin.js";
 import { runHooks, runHooksLater } from "./outcome-hooks.js";
@@ -205,6 +206,7 @@ export async function withXid<T>(xid: string, work: () => T): Promise<Awaited<T>
   const checked = parseXid(xid);
   const outer = currentScope();
   if (outer?.xid === checked && !outer.isLate) return await work();
+  if (!hasKey()) await fetchKey(defaultCalls);
   const scope = newScope(checked, "withXid");
   scope.enclosingWork = currentWork();
   const run = async (): Promise<Awaited<T>> => {

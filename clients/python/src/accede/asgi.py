@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import functools
 from collections import deque
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Iterable, Mapping
 from contextlib import ExitStack
 from typing import Any
 
@@ -17,7 +17,7 @@ from ._calls.headers import (
     scope_without_xid,
 )
 from ._calls.permits import ask_permit_async, is_served_further_out
-from ._calls.response import BufferedResponse, ResponseAbortedError, refusal_headers
+from ._calls.response import BufferedResponse, ResponseAbortedError
 from ._context.scope import OUTSIDE, Hooks, Scope, current_scope, entered
 from ._context.unmarked import note_serving
 from ._context.worker_threads import note_thread_limiter
@@ -70,7 +70,7 @@ class XidMiddleware:
             await self._app(scope, receive, send)
             return
         if refusal := await ask_permit_async(own):
-            await _refuse(send, 424, refusal, *_encoded(refusal_headers(own)))
+            await _refuse(send, refusal.status, refusal.text, *_encoded(refusal.headers))
             return
         if own.call_id:
             _set_call_id(scope, onward_call_id(own.call_id))
@@ -287,7 +287,7 @@ class _Exchange:
                 raise
 
 
-def _encoded(headers: list[tuple[str, str]]) -> list[tuple[bytes, bytes]]:
+def _encoded(headers: Iterable[tuple[str, str]]) -> list[tuple[bytes, bytes]]:
     return [(name.lower().encode(), value.encode("latin-1")) for name, value in headers]
 
 

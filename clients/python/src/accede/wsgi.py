@@ -4,12 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import ExitStack, suppress
+from http import HTTPStatus
 from typing import Any
 
 from ._calls.body import BufferedBody
 from ._calls.headers import REFUSAL_TYPE, REPLACED, read_environ, showing_onward_id
 from ._calls.permits import ask_permit, is_served_further_out
-from ._calls.response import BufferedResponse, ResponseAbortedError, refusal_headers
+from ._calls.response import BufferedResponse, ResponseAbortedError
 from ._context.scope import Resumable, Scope, log
 from ._errors import InvalidXidError
 
@@ -43,9 +44,8 @@ class XidMiddleware:
         if is_served_further_out(scope):
             return self._app(environ, start_response)
         if refusal := ask_permit(scope):
-            return _refuse(
-                start_response, "424 Failed Dependency", refusal, *refusal_headers(scope)
-            )
+            status = f"{refusal.status} {HTTPStatus(refusal.status).phrase}"
+            return _refuse(start_response, status, refusal.text, *refusal.headers)
         if scope.xid is not None:
             with showing_onward_id(environ, scope):
                 return _Exchange(scope, start_response).run(self._app, environ)

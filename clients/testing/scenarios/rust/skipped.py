@@ -20,6 +20,7 @@ _BY_REASON = {
         "sagas: a lost response does not repeat the saga",
     ],
     "Rust asks over gRPC, which the relays do not carry.": [
+        "outsiders: a request does not run if its proof cannot be checked",
         "repeated calls: a lost permission is asked for again",
         "repeated calls: an attempt does not run without permission",
     ],

@@ -35,6 +35,7 @@ async fn transactions(url: String) -> [String; 3] {
             name: name.to_owned(),
             timeout_ms: 3_600_000,
             parent: 0,
+            require_proof: false,
         };
         xids.push(client.begin(begin).await.expect("begun").into_inner().xid);
     }

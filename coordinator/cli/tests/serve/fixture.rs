@@ -99,6 +99,7 @@ impl Fixture {
             name: name.to_owned(),
             timeout_ms: 600_000,
             parent: 0,
+            require_proof: false,
         };
         let xid = client.begin(begin).await?.into_inner().xid;
         let plan = |(step, place): (&&str, u32)| SagaStepPlan {

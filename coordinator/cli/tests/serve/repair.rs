@@ -96,6 +96,7 @@ async fn roll_back(url: &str) -> u64 {
         name: "place-order".to_owned(),
         timeout_ms: 3_600_000,
         parent: 0,
+        require_proof: false,
     };
     let xid = client.begin(begin).await.expect("begun").into_inner().xid;
     let mut branches = BranchesClient::connect(url.to_owned())

@@ -270,6 +270,14 @@ pub(crate) fn put_command(w: &mut Writer, command: &Command) {
             w.u8(tag::NOTE_REWIND);
             w.varint(epoch.0);
         }
+        Command::SetProofKey(key) => {
+            w.u8(tag::SET_PROOF_KEY);
+            w.raw(key);
+        }
+        Command::WaiveProof(xid) => {
+            w.u8(tag::WAIVE_PROOF);
+            put_xid(w, *xid);
+        }
         Command::ExpectRelay(database) => {
             w.u8(tag::EXPECT_RELAY);
             w.str(database);
@@ -341,6 +349,8 @@ pub(crate) fn get_command(r: &mut Reader<'_>) -> Result<Command, DecodeError> {
         tag::PLACE_DATABASE => Command::PlaceDatabase(r.array()?, Place::get(r)?.into()),
         tag::NAME_CLIENT => Command::NameClient(get_xid(r)?, r.shared_str()?),
         tag::NOTE_REWIND => Command::NoteRewind(Epoch(r.varint()?)),
+        tag::SET_PROOF_KEY => Command::SetProofKey(r.array()?),
+        tag::WAIVE_PROOF => Command::WaiveProof(get_xid(r)?),
         tag::EXPECT_RELAY => Command::ExpectRelay(r.shared_str()?),
         tag::ADD_BRANCH => Command::AddBranch(AddBranch::get(r)?),
         tag::AMEND_BRANCH => Command::AmendBranch(AmendBranch {

@@ -52,3 +52,5 @@ pub(super) const END_ACTION: u8 = 47;
 pub(super) const PLACE_DATABASE: u8 = 48;
 pub(super) const NAME_CLIENT: u8 = 49;
 pub(super) const NOTE_REWIND: u8 = 50;
+pub(super) const SET_PROOF_KEY: u8 = 51;
+pub(super) const WAIVE_PROOF: u8 = 52;

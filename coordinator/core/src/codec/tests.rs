@@ -524,5 +524,5 @@ fn new_command_tag_or_encoding_version_requires_a_new_format_level() {
     };
     let commands = (0..=u8::MAX).filter(is_known).count();
     let snapshot = crate::State::new().to_snapshot()[0];
-    assert_eq!((LEVEL, BATCH_VERSION, snapshot, commands), (12, 1, 14, 50));
+    assert_eq!((LEVEL, BATCH_VERSION, snapshot, commands), (13, 1, 15, 52));
 }

@@ -113,6 +113,7 @@ impl Context<'_> {
             parent: command.parent,
             deadline,
             keyed,
+            needs_proof: state.proof_key.is_some(),
             ..Transaction::new(command.xid, name, state.now, self.wall)
         };
         state.transactions.insert(transaction);

@@ -35,6 +35,7 @@ mod register_branch;
 mod remove_subscription;
 mod repair;
 mod roll_back;
+mod set_proof_key;
 mod start_saga;
 mod stop_keyed;
 mod subscribe;
@@ -42,6 +43,7 @@ mod take_lock;
 mod take_numbers;
 mod take_office;
 mod trace;
+mod waive_proof;
 mod withdraw_branch;
 
 // Logic shared by several handlers.

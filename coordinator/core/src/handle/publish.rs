@@ -141,6 +141,7 @@ impl Context<'_> {
             message_key: message.key,
             decided: Some(After::new(0)),
             branches: branches.collect(),
+            needs_proof: state.proof_key.is_some(),
             ..Transaction::new(xid, message.topic, state.now, self.wall)
         };
         let mut due = Vec::new();

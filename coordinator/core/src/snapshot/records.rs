@@ -99,6 +99,7 @@ pub(super) fn get_transaction(r: &mut Reader<'_>, version: u8) -> Get<Transactio
         decided: None,
         trace: None,
         client: None,
+        needs_proof: false,
         keyed: None,
         lock: None,
         under: None,

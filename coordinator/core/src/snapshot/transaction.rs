@@ -3,8 +3,8 @@
 use alloc::{boxed::Box, vec::Vec};
 
 use super::{
-    SNAPSHOT_VERSION, WITH_CLIENTS, WITH_HELD, WITH_KEYS, WITH_SERVICES, WITH_TIMELINES,
-    ensure_valid,
+    SNAPSHOT_VERSION, WITH_CLIENTS, WITH_HELD, WITH_KEYS, WITH_PROOFS, WITH_SERVICES,
+    WITH_TIMELINES, ensure_valid,
     records::{get_transaction, put_transaction},
     services, timeline,
 };
@@ -31,6 +31,7 @@ pub(super) fn put(w: &mut Writer, transaction: &Transaction, timeline: Timeline)
         timeline::put(w, transaction);
     }
     w.option(transaction.client.as_deref(), Writer::str);
+    w.bool(transaction.needs_proof);
     w.option(transaction.keyed(), Keyed::put);
     services::put(w, transaction);
     w.list(transaction.held(), Held::put);
@@ -43,6 +44,9 @@ pub(super) fn get(r: &mut Reader<'_>, version: u8) -> Result<Transaction, Decode
     }
     if version >= WITH_CLIENTS {
         transaction.client = r.option(Reader::shared_str)?;
+    }
+    if version >= WITH_PROOFS {
+        transaction.needs_proof = r.bool()?;
     }
     if version >= WITH_KEYS {
         transaction.keyed = r.option(Keyed::get)?.map(Box::new);

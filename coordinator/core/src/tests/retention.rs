@@ -356,12 +356,32 @@ fn a_snapshot_of_version_14_is_read() {
     w.apply(Command::PlaceDatabase([7; 16], place.into()));
     w.apply(Command::NoteRewind(w.state.epoch()));
     assert!(w.state.is_rewound());
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden/snapshot-v14.bin");
+    let old = include_bytes!("../../tests/golden/snapshot-v14.bin");
+    assert_eq!(old[0], 14);
+    assert_eq!(State::from_snapshot(old), Ok(w.state));
+}
+
+#[test]
+fn a_snapshot_of_version_15_is_read() {
+    let mut w = World::at_level_5();
+    w.apply(Command::RaiseLevel(13));
+    let older = w.begin();
+    w.apply(Command::SetProofKey([7; 32]));
+    w.apply(Command::SetProofKey([8; 32]));
+    let (usual, waived) = (w.begin(), w.begin());
+    w.apply(Command::WaiveProof(waived));
+    assert_eq!(w.state.proof_key(), Some([7; 32]));
+    let needs_proof = |xid| w.state.transaction(xid).map(Transaction::needs_proof);
+    assert_eq!(
+        [older, usual, waived].map(needs_proof),
+        [false, true, false].map(Some)
+    );
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden/snapshot-v15.bin");
     if std::env::var_os("BLESS").is_some() {
         std::fs::write(path, w.state.to_snapshot()).expect("it can be written");
     }
     let old = std::fs::read(path).expect("it is there");
-    assert_eq!(old[0], 14);
+    assert_eq!(old[0], 15);
     assert_eq!(State::from_snapshot(&old), Ok(w.state));
 }
 

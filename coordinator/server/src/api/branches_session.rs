@@ -96,6 +96,7 @@ async fn open(
     let attached = Attached {
         cluster_id: context.cluster.clone(),
         epoch: epoch.0,
+        proof_key: super::proofs::wire_key(context),
     };
     let response = BranchEvent {
         tag,

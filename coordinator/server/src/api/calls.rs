@@ -12,12 +12,14 @@ use accede_core::{
 };
 use accede_proto::{
     retryable::NEW_LEADER,
-    v1::{CallAttempt, CallPermission, ReleasedCall, calls_server::Calls},
+    v1::{
+        CallAttempt, CallPermission, CheckedProof, ProofCheck, ReleasedCall, calls_server::Calls,
+    },
 };
 use tokio::time::sleep;
 use tonic::{Request, Response, Status};
 
-use super::refused;
+use super::{proofs, refused};
 use crate::{
     clock,
     context::ServerContext,
@@ -33,6 +35,14 @@ pub(super) struct CallsService(pub(super) Arc<ServerContext>);
 
 #[tonic::async_trait]
 impl Calls for CallsService {
+    async fn check_proof(
+        &self,
+        request: Request<ProofCheck>,
+    ) -> Result<Response<CheckedProof>, Status> {
+        let checked = proofs::check(&self.0, request.get_ref()).await;
+        checked.map(Response::new).map_err(refused)
+    }
+
     async fn start(
         &self,
         request: Request<CallAttempt>,

@@ -57,7 +57,7 @@ impl EarlyBegins {
                 Job::Command(Command::Begin(begin), to)
             })
         };
-        let (xid, answer) = self.worker.submit(client, job).await?;
+        let (xid, answer) = self.worker.submit(client, wire.require_proof, job).await?;
         // The queue refuses at once, under overload and during a shutdown.
         let is_early = is_admitted && answer.is_empty();
         let this = Arc::clone(self);

@@ -10,6 +10,7 @@ use accede_proto::v1::{BeginRequest, Refusal};
 use parking_lot::Mutex;
 use tokio::{sync::oneshot, time::Instant};
 
+use super::proofs;
 use crate::{
     clock,
     context::{ServerContext, leadership_lost},
@@ -101,7 +102,7 @@ impl LocalWorker {
             convert::begin_parts(xid, wire.name, wire.timeout_ms, wire.parent, process)
                 .map(Command::Begin)
         };
-        self.begin_by(client, begin).await
+        self.begin_by(client, wire.require_proof, begin).await
     }
 
     /// Generates an XID, builds a command that begins a transaction with it, and waits until that
@@ -109,10 +110,11 @@ impl LocalWorker {
     pub(crate) async fn begin_by(
         self: &Arc<Self>,
         client: &str,
+        require_proof: bool,
         command: impl FnOnce(ProcessId, Xid) -> Checked<Command>,
     ) -> Checked<Xid> {
         let job = |process, xid, to| Ok(Job::Command(command(process, xid)?, to));
-        let (xid, answer) = self.submit(client, job).await?;
+        let (xid, answer) = self.submit(client, require_proof, job).await?;
         self.logged(xid, answer).await
     }
 
@@ -120,6 +122,7 @@ impl LocalWorker {
     pub(super) async fn submit(
         self: &Arc<Self>,
         client: &str,
+        require_proof: bool,
         job: impl FnOnce(ProcessId, Xid, ReplyTo) -> Checked<Job>,
     ) -> Checked<(Xid, oneshot::Receiver<Answer>)> {
         let ((once, answer), mut is_renewed) = (oneshot::channel(), false);
@@ -131,10 +134,12 @@ impl LocalWorker {
                 if let Some(xid) = held.next_xid(self.context.leader_epoch())
                     && let Some(process) = self.owner.process(held.epoch)
                 {
-                    self.context.queue.submit([
+                    let jobs = [
                         job(process, xid, ReplyTo::Once(once))?,
                         Job::Deferred(Command::NameClient(xid, client.into()), ReplyTo::Nobody),
-                    ]);
+                    ];
+                    let waiver = proofs::waiver(xid, require_proof);
+                    self.context.queue.submit(jobs.into_iter().chain(waiver));
                     return Ok((xid, answer));
                 }
             }

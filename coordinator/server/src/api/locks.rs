@@ -12,7 +12,7 @@ use accede_proto::v1::{
 };
 use tonic::{Request, Response, Status};
 
-use super::{local_worker::LocalWorker, refused};
+use super::{local_worker::LocalWorker, proofs, refused};
 use crate::{
     access::describe_client,
     context::ServerContext,
@@ -55,6 +55,7 @@ impl LocksService {
         lock: Option<u64>,
         name: String,
         timeout_ms: u32,
+        require_proof: bool,
     ) -> Result<Xid, Status> {
         let begin = |process, xid| {
             services::begin_under(
@@ -62,7 +63,8 @@ impl LocksService {
                 lock,
             )
         };
-        self.worker.begin_by(client, begin).await.map_err(refused)
+        let begun = self.worker.begin_by(client, require_proof, begin).await;
+        begun.map_err(refused)
     }
 
     async fn hold(&self, xid: Xid, command: Command) -> Answered<HeldLock> {
@@ -95,7 +97,13 @@ impl Locks for LocksService {
             )));
         }
         let xid = self
-            .begin_under(&client, (under != 0).then_some(under), name, AWAIT_TAKE_MS)
+            .begin_under(
+                &client,
+                (under != 0).then_some(under),
+                name,
+                AWAIT_TAKE_MS,
+                true,
+            )
             .await?;
         let mut guard = RollbackGuard(&self.context, Some(xid));
         let take = services::take_lock(
@@ -152,12 +160,13 @@ impl Locks for LocksService {
             lock,
             name,
             timeout_ms,
+            require_proof,
         } = request.into_inner();
         let xid = self
-            .begin_under(&client, Some(lock), name, timeout_ms)
+            .begin_under(&client, Some(lock), name, timeout_ms, require_proof)
             .await?
             .get();
-        Ok(Response::new(BeginResponse { xid }))
+        Ok(Response::new(proofs::begun(&self.context, xid)))
     }
 }
 

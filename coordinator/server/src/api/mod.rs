@@ -20,6 +20,7 @@ pub(crate) mod operator;
 mod pools;
 pub(crate) mod probes;
 mod processes;
+mod proofs;
 pub(crate) mod registry;
 mod resources;
 mod scan;

@@ -12,7 +12,8 @@ use accede_proto::v1::{
 use tonic::{Request, Response, Status, Streaming};
 
 use super::{
-    early_begins::EarlyBegins, held, local_worker::LocalWorker, refused, transactions_session,
+    early_begins::EarlyBegins, held, local_worker::LocalWorker, proofs, refused,
+    transactions_session,
 };
 use crate::{
     access::describe_client,
@@ -109,7 +110,7 @@ impl Transactions for TransactionsService {
                 .queue
                 .submit([self.context.job(trace, ReplyTo::Nobody)]);
         }
-        Ok(Response::new(BeginResponse { xid }))
+        Ok(Response::new(proofs::begun(&self.context, xid)))
     }
 
     async fn commit(&self, request: Request<CommitRequest>) -> Result<Response<Outcome>, Status> {

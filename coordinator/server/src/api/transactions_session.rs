@@ -10,7 +10,9 @@ use accede_proto::v1::{
 };
 use tonic::{Request, Status, Streaming};
 
-use super::{Incoming, first, held, read_chunk, registry::SessionRegistrations, while_valid};
+use super::{
+    Incoming, first, held, proofs, read_chunk, registry::SessionRegistrations, while_valid,
+};
 use crate::{
     access::Caller,
     clock,
@@ -66,12 +68,14 @@ async fn open(
         metrics: Arc::clone(&context.metrics),
         victims: Arc::clone(&context.victims),
         declares_resends: sent_through.is_some(),
+        require_proof: false,
     };
     let Some(Body::Open(open)) = opening.body else {
         let text = "the first request of a session must be its opening frame";
         session.refuse(tag, refusal::invalid(text));
         return None;
     };
+    session.require_proof = open.require_proof;
     let command = match lease(context, open) {
         Ok(command) => command,
         Err(refusal) => {
@@ -94,7 +98,8 @@ async fn open(
                 worker = worker.0,
                 "a transaction manager connected"
             );
-            let lease = convert::lease(&lease, &context.cluster);
+            let mut lease = convert::lease(&lease, &context.cluster);
+            lease.proof_key = proofs::wire_key(context);
             session.push(tag, transaction_event::Body::Lease(lease));
             Some((Arc::new(session), worker))
         }
@@ -160,7 +165,12 @@ async fn read(
                 closing = Some(());
                 break;
             }
-            jobs.extend(job(context, session, &mut registrations, request));
+            let job = job(context, session, &mut registrations, request);
+            let waiver = job
+                .as_ref()
+                .and_then(begun_xid)
+                .and_then(|xid| proofs::waiver(xid, session.require_proof));
+            jobs.extend(job.into_iter().chain(waiver));
         }
         context.queue.submit(jobs.drain(..));
         if closing.is_some() {
@@ -313,6 +323,14 @@ fn begin_job(
         ask: TransactionAsk::Begin(xid),
     };
     Some(context.job(command, ReplyTo::Transactions(call)))
+}
+
+fn begun_xid(job: &Job) -> Option<Xid> {
+    let (Job::Command(command, _) | Job::Deferred(command, _)) = job else {
+        return None;
+    };
+    let is_begin = matches!(command, Command::Begin(_) | Command::BeginUnderLock(_));
+    command.xid().filter(|_| is_begin)
 }
 
 fn outcome_job(session: Arc<TransactionSession>, tag: u64, xid: Xid) -> Job {

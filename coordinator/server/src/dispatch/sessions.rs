@@ -34,6 +34,8 @@ pub(crate) struct TransactionSession {
     pub(crate) victims: Arc<DeadlockVictims>,
     /// The client tells each leader which begins it may have sent to another.
     pub(crate) declares_resends: bool,
+    /// The calls in its transactions carry proofs.
+    pub(crate) require_proof: bool,
 }
 
 /// The kind of a transaction manager's request.

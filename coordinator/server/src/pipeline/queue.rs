@@ -308,6 +308,8 @@ fn shed_from(command: &Command) -> Option<usize> {
         | Command::ExpectRelay(_)
         | Command::PlaceDatabase(..)
         | Command::NoteRewind(_)
+        | Command::SetProofKey(_)
+        | Command::WaiveProof(_)
         | Command::DropMessage(_)
         | Command::Trace(_)
         | Command::AmendBranch(_)

@@ -126,6 +126,7 @@ async fn begin(daemon: &Daemon) -> u64 {
         name: "order".into(),
         timeout_ms: 60_000,
         parent: 0,
+        require_proof: false,
     };
     let begun = daemon.transactions().await.begin(request).await;
     begun.expect("begun").into_inner().xid

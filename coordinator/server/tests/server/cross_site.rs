@@ -14,6 +14,7 @@ fn begin() -> Vec<u8> {
         name: "by a page".into(),
         timeout_ms: 60_000,
         parent: 0,
+        require_proof: false,
     };
     let message = message.encode_to_vec();
     let length = u32::try_from(message.len()).expect("a short one");

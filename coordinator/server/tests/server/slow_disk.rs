@@ -264,6 +264,7 @@ async fn begin_early(daemon: &Daemon, timeout_ms: u32) -> Result<u64, tonic::Sta
         name: "early".into(),
         timeout_ms,
         parent: 0,
+        require_proof: false,
     });
     request
         .metadata_mut()

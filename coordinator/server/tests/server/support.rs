@@ -179,6 +179,7 @@ impl Tm {
             worker: worker.unwrap_or(0),
             has_worker: worker.is_some(),
             cluster_id: Default::default(),
+            require_proof: true,
         };
         match tm.call(transaction_request::Body::Open(open)).await {
             transaction_event::Body::Lease(lease) => {

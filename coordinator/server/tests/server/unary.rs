@@ -17,6 +17,7 @@ async fn transaction_commits_and_rolls_back_through_unary_calls() {
             name: "unary".into(),
             timeout_ms: 60_000,
             parent: 0,
+            require_proof: false,
         };
         let xid = transactions
             .begin(begin)

@@ -106,7 +106,7 @@ struct Joined {
 pub type Permission = BoxFuture<'static, bool>;
 
 impl Admitted {
-    /// Reads a request's transaction.
+    /// Reads a request's transaction. Any [`Doubt`](super::Doubt) about it must be settled first.
     ///
     /// # Errors
     /// The response to send instead of calling the handler.
@@ -117,7 +117,7 @@ impl Admitted {
     ) -> Result<Self, Refusal> {
         unmarked::note_request();
         let is_strict = without_xid == WithoutXid::Refuse;
-        let context = match headers::read(headers) {
+        let context = match headers::parse(headers) {
             Ok(None) if is_strict && needs_transaction(method, headers) => Err(Refusal::Outside),
             context => context.map_err(Refusal::from),
         };

@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
-use accede_proto::{ParseXidError, XID_HEADER, XID_HEADER_SEATA, Xid};
+use accede_proto::{PROOF_HEADER, ParseXidError, XID_HEADER, XID_HEADER_SEATA, Xid};
 use http::{HeaderMap, HeaderName, HeaderValue};
 use tonic::{Code, Status};
 
+use super::proof::{self, Doubt};
 use crate::context::{TransactionContext, part::Written};
 
 /// The header that carries the time left before the transaction's deadline, in milliseconds.
@@ -39,7 +40,8 @@ const CALL: HeaderName = HeaderName::from_static(CALL_HEADER);
 const MAX_CALL_BYTES: usize = 64;
 const DEADLINE: HeaderName = HeaderName::from_static(DEADLINE_HEADER);
 
-/// A request has invalid transaction headers. The sender must fix them; a retry does not help.
+/// Why a request's transaction headers were not accepted. Except after [`Unchecked`](Self::Unchecked),
+/// the sender must fix them, and a retry does not help.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum InvalidHeader {
@@ -81,6 +83,26 @@ pub enum InvalidHeader {
     /// The id of the call is malformed.
     #[error("header {CALL_HEADER} must have 1 to {MAX_CALL_BYTES} visible ASCII characters")]
     Call,
+    /// The request has an XID without its proof.
+    #[error(
+        "the request names transaction {xid} without a valid {PROOF_HEADER}, so nothing was done; \
+         send it through Accede's client, upgrade every service that passes it on, let gateways \
+         pass that header, and give all services the same coordinator"
+    )]
+    Unproved {
+        /// The XID that it names.
+        xid: Xid,
+    },
+    /// The coordinator could not be asked about the proof.
+    #[error(
+        "nothing was done, because the coordinator did not say whether the request may join transaction {xid}"
+    )]
+    Unchecked {
+        /// The XID that it names.
+        xid: Xid,
+        /// Why there was no answer.
+        reason: String,
+    },
 }
 
 /// Writes the headers for `context`, replacing any conflicting values. Does nothing without a
@@ -127,6 +149,7 @@ pub(super) fn write_context(headers: &mut HeaderMap, context: TransactionContext
     let xid = HeaderValue::try_from(context.xid().to_string())
         .expect("an XID is shown as hex digits, all legal in a header");
     headers.insert(XID, xid);
+    proof::write(headers, context.xid());
     // A service that forwards its own request's headers makes a new call.
     headers.remove(CALL);
     if headers
@@ -152,16 +175,24 @@ pub fn remove(headers: &mut HeaderMap) {
     for name in [XID, XID_SEATA, DEADLINE, CALL] {
         headers.remove(name);
     }
+    headers.remove(PROOF_HEADER);
 }
 
-/// Reads the context from a request's headers. Returns `None` if the request is not in a
-/// transaction.
+/// Reads the context from a request's headers, and checks its proof, which may take a question to
+/// the coordinator. Returns `None` if the request is not in a transaction.
 ///
 /// Use this for servers that cannot use a layer from this module.
 ///
 /// # Errors
 /// [`InvalidHeader`]. Refuse such a request instead of running it outside its transaction.
-pub fn read(headers: &HeaderMap) -> Result<Option<TransactionContext>, InvalidHeader> {
+pub async fn read(headers: &HeaderMap) -> Result<Option<TransactionContext>, InvalidHeader> {
+    if let Some(doubt) = Doubt::about(headers) {
+        doubt.settle().await?;
+    }
+    parse(headers)
+}
+
+pub(super) fn named_xid(headers: &HeaderMap) -> Result<Option<Xid>, InvalidHeader> {
     let mut found: Option<Xid> = None;
     for (name, shown) in [(&XID, XID_HEADER), (&XID_SEATA, XID_HEADER_SEATA)] {
         for value in headers.get_all(name) {
@@ -174,7 +205,14 @@ pub fn read(headers: &HeaderMap) -> Result<Option<TransactionContext>, InvalidHe
             }
         }
     }
-    let Some(xid) = found else { return Ok(None) };
+    Ok(found)
+}
+
+/// Like [`read`], but leaves the proof to the caller.
+pub(super) fn parse(headers: &HeaderMap) -> Result<Option<TransactionContext>, InvalidHeader> {
+    let Some(xid) = named_xid(headers)? else {
+        return Ok(None);
+    };
     let mut context = TransactionContext::new(xid);
     // If there are several deadlines, the earliest is the safe choice.
     let mut least: Option<u32> = None;
@@ -256,13 +294,13 @@ mod tests {
         let mut map = headers(&[("tx_xid", b"0000000000000001"), (XID_HEADER, b"stale")]);
         write(&mut map, Some(context));
         assert_eq!(map.get(XID_HEADER).expect("set"), ID);
-        let back = read(&map).expect("valid").expect("in a transaction");
+        let back = parse(&map).expect("valid").expect("in a transaction");
         assert_eq!(back.xid(), context.xid());
         let remaining = back.remaining().expect("the deadline travels");
         assert!(remaining <= Duration::from_secs(9) && remaining > Duration::from_secs(7));
 
         write(&mut map, Some(context.xid().into()));
-        let back = read(&map).expect("valid").expect("in a transaction");
+        let back = parse(&map).expect("valid").expect("in a transaction");
         assert_eq!(back.deadline(), None, "an old deadline does not stay");
 
         let mut untouched = headers(&[]);
@@ -274,15 +312,15 @@ mod tests {
 
     #[test]
     fn seata_xid_header_is_accepted() {
-        let xid = read(&headers(&[("tx_xid", ID.as_bytes())])).expect("valid");
+        let xid = parse(&headers(&[("tx_xid", ID.as_bytes())])).expect("valid");
         assert_eq!(
             xid.map(|context| context.xid().to_string()),
             Some(ID.into())
         );
         let both = [("tx_xid", ID.as_bytes()), (XID_HEADER, ID.as_bytes())];
-        assert!(read(&headers(&both)).expect("the same twice").is_some());
+        assert!(parse(&headers(&both)).expect("the same twice").is_some());
         // A deadline header is ignored if there is no XID.
-        assert_eq!(read(&headers(&[(DEADLINE_HEADER, b"x")])), Ok(None));
+        assert_eq!(parse(&headers(&[(DEADLINE_HEADER, b"x")])), Ok(None));
     }
 
     #[test]
@@ -315,7 +353,7 @@ mod tests {
             ),
         ];
         for (pairs, expected) in cases {
-            let error = read(&headers(pairs)).expect_err("malformed").to_string();
+            let error = parse(&headers(pairs)).expect_err("malformed").to_string();
             assert!(error.contains(expected), "{error:?} lacks {expected:?}");
         }
     }

@@ -2,18 +2,22 @@
 
 use std::{
     future::Future,
+    mem,
     pin::Pin,
     task::{Context, Poll, ready},
 };
 
+use futures_util::{FutureExt as _, future::BoxFuture};
 use http::{HeaderValue, Request, Response, StatusCode};
+use parking_lot::Mutex;
 use pin_project_lite::pin_project;
 use tonic::{Code, Status, server::NamedService};
 use tower_layer::Layer;
 use tower_service::Service;
 
 use super::{
-    Admitted, CALL_HEADER, Ending, IncomingBody, Permission, WithoutXid, headers,
+    Admitted, CALL_HEADER, Doubt, Ending, IncomingBody, InvalidHeader, Permission, WithoutXid,
+    headers,
     refusal::{Refusal, is_grpc},
 };
 use crate::context::Scoped;
@@ -21,8 +25,8 @@ use crate::context::Scoped;
 /// Runs each request in the transaction that its headers name.
 ///
 /// Add it to a tonic `Server`, a single tonic service or an axum `Router`. A request without the
-/// headers runs outside any transaction, and a request with invalid headers is refused.
-/// [`StrictIncomingXidLayer`] refuses both.
+/// headers runs outside any transaction, and [`StrictIncomingXidLayer`] refuses it. A request with
+/// invalid headers, or with an XID but not its proof, is always refused.
 ///
 /// If a call made by the handler has [doomed](crate::context::doom) the transaction, a successful
 /// response is replaced with an error: gRPC `ABORTED`, or HTTP 424, which keeps the handler's body
@@ -130,53 +134,82 @@ impl<S: NamedService> NamedService for IncomingXid<S> {
 
 impl<S, ReqBody, ResBody> Service<Request<ReqBody>> for IncomingXid<S>
 where
-    S: Service<Request<ReqBody>, Response = Response<ResBody>>,
+    S: Service<Request<ReqBody>, Response = Response<ResBody>> + Clone,
 {
     type Response = Response<IncomingBody<ResBody>>;
     type Error = S::Error;
-    type Future = IncomingFuture<S::Future>;
+    type Future = IncomingFuture<S, ReqBody>;
 
     fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Self::Error>> {
         self.inner.poll_ready(cx)
     }
 
-    fn call(&mut self, mut request: Request<ReqBody>) -> Self::Future {
+    fn call(&mut self, request: Request<ReqBody>) -> Self::Future {
         let grpc = is_grpc(request.headers());
-        let line = (request.method(), request.uri().path());
-        let state = match Admitted::read(line, request.headers(), self.without_xid) {
-            Ok(admitted) => {
-                if let Some(Ok(id)) = admitted.onward_call_id().map(HeaderValue::try_from) {
-                    request.headers_mut().insert(CALL_HEADER, id);
-                }
-                State::Run {
-                    permission: admitted.permission().map(SyncPermission::new),
-                    future: admitted.call(|| self.inner.call(request)),
-                    admitted,
+        let state = match Doubt::about(request.headers()) {
+            // The inner service must not even be called yet, because one that passes requests on
+            // may send this one without being polled.
+            Some(doubt) => {
+                let spare = self.clone();
+                let ready = mem::replace(self, spare);
+                State::Doubt {
+                    check: Mutex::new(doubt.settle().boxed()),
+                    waiting: Mutex::new(Some(Box::new((ready, request)))),
                 }
             }
-            Err(refusal) => State::Refuse { refusal },
+            None => self.admit(request),
         };
         IncomingFuture { state, grpc }
     }
 }
 
-/// The lock is never taken. It keeps [`IncomingFuture`] `Sync`.
-type SyncPermission = parking_lot::Mutex<Permission>;
-
-pin_project! {
-    /// The future of [`IncomingXid`].
-    pub struct IncomingFuture<F> {
-        #[pin]
-        state: State<F>,
-        grpc: bool,
+impl<S> IncomingXid<S> {
+    fn admit<B>(&mut self, mut request: Request<B>) -> State<S, B, S::Future>
+    where
+        S: Service<Request<B>>,
+    {
+        let line = (request.method(), request.uri().path());
+        match Admitted::read(line, request.headers(), self.without_xid) {
+            Ok(admitted) => {
+                if let Some(Ok(id)) = admitted.onward_call_id().map(HeaderValue::try_from) {
+                    request.headers_mut().insert(CALL_HEADER, id);
+                }
+                State::Run {
+                    permission: admitted.permission().map(Mutex::new),
+                    future: admitted.call(|| self.inner.call(request)),
+                    admitted,
+                }
+            }
+            Err(refusal) => State::Refuse { refusal },
+        }
     }
 }
 
 pin_project! {
+    /// The future of [`IncomingXid`].
+    pub struct IncomingFuture<S, B>
+    where
+        S: Service<Request<B>>,
+    {
+        #[pin]
+        state: State<S, B, S::Future>,
+        grpc: bool,
+    }
+}
+
+/// A request, and the service that is ready for it.
+type Waiting<S, B> = Box<(IncomingXid<S>, Request<B>)>;
+
+pin_project! {
+    // The locks are never taken. They keep the future `Sync`.
     #[project = StateProject]
-    enum State<F> {
+    enum State<S, B, F> {
+        Doubt {
+            check: Mutex<BoxFuture<'static, Result<(), InvalidHeader>>>,
+            waiting: Mutex<Option<Waiting<S, B>>>,
+        },
         Run {
-            permission: Option<SyncPermission>,
+            permission: Option<Mutex<Permission>>,
             #[pin]
             future: Scoped<F>,
             admitted: Admitted,
@@ -185,16 +218,28 @@ pin_project! {
     }
 }
 
-impl<F, B, E> Future for IncomingFuture<F>
+impl<S, ReqBody, ResBody> Future for IncomingFuture<S, ReqBody>
 where
-    F: Future<Output = Result<Response<B>, E>>,
+    S: Service<Request<ReqBody>, Response = Response<ResBody>>,
 {
-    type Output = Result<Response<IncomingBody<B>>, E>;
+    type Output = Result<Response<IncomingBody<ResBody>>, S::Error>;
 
-    fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
-        let this = self.project();
+    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
+        let mut this = self.as_mut().project();
         let grpc = *this.grpc;
-        let (permission, future, admitted) = match this.state.project() {
+        let (permission, future, admitted) = match this.state.as_mut().project() {
+            StateProject::Doubt { check, waiting } => {
+                let checked = ready!(check.get_mut().as_mut().poll(cx));
+                let waiting = waiting.get_mut().take();
+                let (mut service, request) = *waiting.expect("the state changes after the check");
+                this.state.set(match checked {
+                    Ok(()) => service.admit(request),
+                    Err(invalid) => State::Refuse {
+                        refusal: invalid.into(),
+                    },
+                });
+                return self.poll(cx);
+            }
             StateProject::Run {
                 permission,
                 future,

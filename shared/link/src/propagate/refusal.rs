@@ -47,9 +47,11 @@ impl Refusal {
 
     fn codes(&self) -> (StatusCode, Code) {
         match self {
+            Self::Doomed { .. } | Self::Unreadable(InvalidHeader::Unchecked { .. }) => {
+                (StatusCode::FAILED_DEPENDENCY, Code::Aborted)
+            }
             Self::Unreadable(_) => (StatusCode::BAD_REQUEST, Code::InvalidArgument),
             Self::Outside => (StatusCode::BAD_REQUEST, Code::FailedPrecondition),
-            Self::Doomed { .. } => (StatusCode::FAILED_DEPENDENCY, Code::Aborted),
         }
     }
 

@@ -339,6 +339,8 @@ impl<F: Frames> Runner<F> {
                 theirs: format!("it belongs to {theirs}"),
             });
         }
+        // Before the role, which may begin a transaction at once.
+        self.lent.set_key(F::proof_key(&body));
         let again = self
             .role
             .opened(body, theirs, &QueuedFrames(&self.shared))

@@ -8,6 +8,7 @@ use std::{
     task::{Context, Poll},
 };
 
+use accede_proto::ProofKey;
 use accede_proto::v1::{
     BranchEvent, BranchRequest, Refusal, TransactionEvent, TransactionRequest, branch_event,
     branch_request, branches_client::BranchesClient, transaction_event, transaction_request,
@@ -54,6 +55,8 @@ pub trait Frames: Debug + Send + Sync + Sized + 'static {
     fn refusal(answer: Self::Answer) -> Result<Refusal, Self::Answer>;
     /// Returns the cluster id in an opening response, or `None` for any other event.
     fn cluster_id(answer: &Self::Answer) -> Option<&[u8]>;
+    /// Returns the key for proofs in an opening response.
+    fn proof_key(answer: &Self::Answer) -> Option<ProofKey>;
     /// Opens the stream.
     fn open(
         channel: Channel,
@@ -98,6 +101,13 @@ impl Frames for TransactionFrames {
     fn cluster_id(answer: &Self::Answer) -> Option<&[u8]> {
         match answer {
             transaction_event::Body::Lease(lease) => Some(&lease.cluster_id),
+            _ => None,
+        }
+    }
+
+    fn proof_key(answer: &Self::Answer) -> Option<ProofKey> {
+        match answer {
+            transaction_event::Body::Lease(lease) => ProofKey::from_wire(&lease.proof_key),
             _ => None,
         }
     }
@@ -151,6 +161,13 @@ impl Frames for BranchFrames {
     fn cluster_id(answer: &Self::Answer) -> Option<&[u8]> {
         match answer {
             branch_event::Body::Attached(attached) => Some(&attached.cluster_id),
+            _ => None,
+        }
+    }
+
+    fn proof_key(answer: &Self::Answer) -> Option<ProofKey> {
+        match answer {
+            branch_event::Body::Attached(attached) => ProofKey::from_wire(&attached.proof_key),
             _ => None,
         }
     }

@@ -1,10 +1,11 @@
-//! Finds a connection for the unary calls of the server middleware, which has none of its own.
+//! Finds a connection and the key for proofs for the middleware, which has neither of its own.
 //!
 //! It borrows those of the process's clients and agents. A service without either, such as one that
 //! writes through the proxy, connects to `ACCEDE_COORDINATOR`.
 
 use std::sync::{Arc, Weak};
 
+use accede_proto::ProofKey;
 use parking_lot::Mutex;
 use tonic::{Request, metadata::AsciiMetadataValue, transport::Channel};
 
@@ -17,6 +18,9 @@ static SESSIONS: Mutex<Vec<Weak<Lent>>> = Mutex::new(Vec::new());
 
 /// The connection of a process without a session, and how many it has given up.
 static OWN: Mutex<(Option<Connection>, usize)> = Mutex::new((None, 0));
+
+/// The key that the coordinator has last given to the middleware itself.
+static OWN_KEY: Mutex<Option<ProofKey>> = Mutex::new(None);
 
 #[derive(Clone, Debug)]
 pub(crate) struct Connection {
@@ -39,9 +43,13 @@ impl Connection {
     }
 }
 
-/// A session's connection, while it is open.
+/// What a session lends to the middleware.
 #[derive(Default)]
-pub(super) struct Lent(Mutex<Option<(ClusterId, Connection)>>);
+pub(super) struct Lent {
+    open: Mutex<Option<(ClusterId, Connection)>>,
+    /// This outlasts a connection, because transactions do.
+    key: Mutex<Option<ProofKey>>,
+}
 
 impl Lent {
     pub(super) fn register() -> Arc<Self> {
@@ -52,7 +60,11 @@ impl Lent {
     }
 
     pub(super) fn set(&self, open: Option<(ClusterId, Connection)>) {
-        *self.0.lock() = open;
+        *self.open.lock() = open;
+    }
+
+    pub(super) fn set_key(&self, key: Option<ProofKey>) {
+        *self.key.lock() = key;
     }
 }
 
@@ -70,7 +82,7 @@ pub(crate) async fn connections() -> Result<Vec<Connection>, String> {
         return own().await.map(|own| vec![own]);
     }
     let mut open: Vec<(ClusterId, Connection)> = Vec::new();
-    for (cluster, connection) in sessions.iter().filter_map(|it| it.0.lock().clone()) {
+    for (cluster, connection) in sessions.iter().filter_map(|it| it.open.lock().clone()) {
         if open.iter().all(|(known, _)| *known != cluster) {
             open.push((cluster, connection));
         }
@@ -80,6 +92,22 @@ pub(crate) async fn connections() -> Result<Vec<Connection>, String> {
     } else {
         Ok(open.into_iter().map(|(_, it)| it).collect())
     }
+}
+
+/// Returns the key of each cluster that this process works with, which is usually one.
+pub(crate) fn proof_keys() -> Vec<ProofKey> {
+    let mut keys = Vec::from_iter(*OWN_KEY.lock());
+    for key in sessions().iter().filter_map(|it| *it.key.lock()) {
+        if !keys.contains(&key) {
+            keys.push(key);
+        }
+    }
+    keys
+}
+
+/// Keeps a key that has not come with a session.
+pub fn learn_proof_key(key: ProofKey) {
+    *OWN_KEY.lock() = Some(key);
 }
 
 /// Makes a process without a session try the next address.

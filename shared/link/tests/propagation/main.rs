@@ -12,10 +12,12 @@ use std::{net::SocketAddr, pin::Pin};
 
 use accede_link::{
     context::{DoomWatch, TransactionContext, current, current_xid, scope, suspend},
-    propagate::{CALL_HEADER, IncomingXidLayer, OutgoingXid, OutgoingXidLayer},
+    propagate::{
+        CALL_HEADER, IncomingXidLayer, OutgoingXid, OutgoingXidLayer, PROOF_HEADER, learn_proof_key,
+    },
 };
 use accede_proto::{
-    Xid,
+    ProofKey, Xid,
     v1::{
         BeginRequest, BeginResponse, CommitRequest, GetOutcomeRequest, Outcome, RollBackRequest,
         SagaOutcome, StartSagaRequest, TransactionEvent, TransactionRequest,
@@ -67,6 +69,7 @@ impl Transactions for Mirror {
         let known = current().is_some_and(|context| context.remaining().is_some());
         Ok(Response::new(BeginResponse {
             xid: u64::from(known),
+            ..BeginResponse::default()
         }))
     }
 
@@ -118,10 +121,19 @@ async fn tonic_mirror() -> Channel {
     connect(address).await
 }
 
+/// The layers need no coordinator once they have its key.
+const KEY: ProofKey = ProofKey([7; 32]);
+
+fn proof(xid: &str) -> String {
+    learn_proof_key(KEY);
+    KEY.prove(xid.parse().unwrap())
+}
+
 type Edit<B> = fn(http::Request<B>) -> http::Request<B>;
 
 /// Removes the id of each call, for which the server would ask a coordinator.
 fn without_call_ids<S, B>(client: S) -> MapRequest<S, Edit<B>> {
+    learn_proof_key(KEY);
     MapRequest::new(client, |mut request| {
         request.headers_mut().remove(CALL_HEADER);
         request
@@ -190,6 +202,7 @@ async fn a_tonic_server_refuses_a_malformed_header() {
 }
 
 fn axum_mirror() -> axum::Router {
+    learn_proof_key(KEY);
     let show = || async { current_xid().map_or("none".into(), |xid| xid.to_string()) };
     axum::Router::new()
         .route("/", axum::routing::get(show))
@@ -199,7 +212,7 @@ fn axum_mirror() -> axum::Router {
 #[tokio::test]
 async fn axum_layer_reads_valid_xid_headers_and_refuses_invalid_ones() {
     let ask = async |pairs: &[(&str, &str)]| {
-        let mut request = http::Request::get("/");
+        let mut request = http::Request::get("/").header(PROOF_HEADER, KEY.prove(xid()));
         for (name, value) in pairs {
             request = request.header(*name, *value);
         }

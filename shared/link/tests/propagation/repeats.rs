@@ -1,14 +1,14 @@
 //! Tests what the layer does for calls that are passed on or retried.
 
 use accede_link::propagate::{
-    CALL_HEADER, IncomingXidLayer, JOINED_HEADER, WRITTEN_HEADER, XID_HEADER,
+    CALL_HEADER, IncomingXidLayer, JOINED_HEADER, PROOF_HEADER, WRITTEN_HEADER, XID_HEADER,
 };
 use axum::{Router, body::Body, routing::get};
 use http::{HeaderMap, Request};
 use tonic::Status;
 use tower::ServiceExt as _;
 
-use super::tonic_mirror;
+use super::{proof, tonic_mirror};
 
 const XID: &str = "0000000000580001";
 
@@ -25,7 +25,9 @@ async fn handler_sees_a_derived_id_and_the_caller_gets_its_own() {
         .layer(IncomingXidLayer);
     let mut seen = Vec::new();
     for id in ["a", "a", "b"] {
-        let request = Request::get("/").header(XID_HEADER, XID);
+        let request = Request::get("/")
+            .header(XID_HEADER, XID)
+            .header(PROOF_HEADER, proof(XID));
         let request = request.header(CALL_HEADER, id).body(Body::empty());
         let response = app.clone().oneshot(request.unwrap()).await.unwrap();
         assert_eq!(response.headers()[CALL_HEADER], id);
@@ -40,7 +42,8 @@ async fn handler_sees_a_derived_id_and_the_caller_gets_its_own() {
 async fn grpc_error_consists_of_trailers_alone() {
     let request = Request::post("/accede.v1.Transactions/Commit")
         .header("content-type", "application/grpc")
-        .header(XID_HEADER, XID);
+        .header(XID_HEADER, XID)
+        .header(PROOF_HEADER, proof(XID));
     let empty_message = tonic::body::Body::new(Body::from(vec![0; 5]));
     let channel = tonic_mirror().await;
     let response = channel.oneshot(request.body(empty_message).unwrap()).await;

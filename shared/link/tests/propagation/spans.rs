@@ -11,7 +11,7 @@ use http::{Request, Response};
 use tower::{Layer, ServiceExt};
 use tracing::Instrument as _;
 
-use super::log;
+use super::{log, proof};
 
 #[tokio::test]
 async fn log_lines_in_a_transaction_contain_the_xid_once() {
@@ -30,6 +30,7 @@ async fn log_lines_in_a_transaction_contain_the_xid_once() {
         work.instrument(request)
     });
     let request = Request::post("/").header("x-accede-xid", xid.to_string());
+    let request = request.header("x-accede-proof", proof(&xid.to_string()));
     let service = IncomingXidLayer.layer(handler);
     service.oneshot(request.body(()).unwrap()).await.unwrap();
     let begun = async { tracing::info!("spans: begun") };

@@ -102,7 +102,9 @@ async fn place_order(
             decisions.finish(order.id, prepared).await
         }
         Atomicity::Package(package) => {
-            let work = |xid| front.call_all(&order, "", move |call| package::join(call, xid));
+            let work = |xid, proof: String| {
+                front.call_all(&order, "", move |call| package::join(call, xid, &proof))
+            };
             package.run(work).await
         }
         Atomicity::Library(transactions) => {

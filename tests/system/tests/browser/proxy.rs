@@ -62,6 +62,7 @@ impl Proxy {
             name: "order".into(),
             timeout_ms: 600_000,
             parent: 0,
+            require_proof: false,
         };
         let xid = transactions.begin(begin).await?.into_inner().xid;
         let join = AssertSqlSafe(format!("SET accede.xid = '{xid:016x}'"));

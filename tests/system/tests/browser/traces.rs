@@ -8,7 +8,7 @@ use std::{
 
 use accede_link::{propagate::IncomingXidLayer, trace};
 use accede_proto::{
-    TRACEPARENT, TraceContext, XID_HEADER,
+    TRACEPARENT, TraceContext,
     v1::{BeginRequest, transactions_client::TransactionsClient},
 };
 use accede_rm_agent::message::{Message, Publish as _};
@@ -118,9 +118,9 @@ async fn trace_covers_calls_and_messages_across_a_daemon_crash() -> Result<()> {
     });
     let service = serve(service.layer(IncomingXidLayer)).await?;
     let tx = shop.begin("place-order").instrument(span).await?;
-    let call = reqwest::Client::new()
-        .post(service)
-        .header(XID_HEADER, tx.xid().to_string());
+    let mut headers = Default::default();
+    accede_link::propagate::write(&mut headers, Some(tx.context()));
+    let call = reqwest::Client::new().post(service).headers(headers);
     call.header(TRACEPARENT, front.to_string())
         .send()
         .await?
@@ -150,6 +150,7 @@ async fn spans_of_waits_failures_and_repairs_reach_a_collector_that_starts_late(
             name: name.to_owned(),
             timeout_ms: 1_000,
             parent: 0,
+            require_proof: false,
         });
         begin.metadata_mut().insert(
             TRACEPARENT,

@@ -1,17 +1,27 @@
-//! Tests repeated calls to a Rust service that has neither a client nor an agent.
+//! Tests repeated calls and an outsider's calls to a Rust service that has neither a client nor an agent.
 
-use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
+use std::{
+    future::Ready,
+    sync::atomic::{AtomicU32, Ordering::Relaxed},
+};
 
 use accede_link::{
     context::{self, part::Written},
-    propagate::{CALL_HEADER, IncomingXidLayer, ROLLBACK_ONLY_HEADER, XID_HEADER},
+    propagate::{
+        CALL_HEADER, IncomingXid, IncomingXidLayer, PROOF_HEADER, ROLLBACK_ONLY_HEADER, XID_HEADER,
+    },
 };
 use accede_proto::v1::{BeginRequest, transactions_client::TransactionsClient};
 use accede_test_servers::free_port;
 use accede_tests::daemon::Daemon;
 use anyhow::{Result, ensure};
-use axum::{Router, routing::put};
+use axum::{
+    Router,
+    http::{Request, Response},
+    routing::put,
+};
 use tokio::{net::TcpListener, process::Command};
+use tower::ServiceExt as _;
 
 /// The coordinator's URL, in the child process.
 const CHILD: &str = "ACCEDE_TEST_COORDINATOR";
@@ -56,10 +66,29 @@ async fn repeat_calls(coordinator: String) -> Result<()> {
         name: "test".into(),
         timeout_ms: 60_000,
         parent: 0,
+        require_proof: true,
     };
     let mut transactions = TransactionsClient::connect(coordinator).await?;
-    let xid = format!("{:016x}", transactions.begin(begin).await?.get_ref().xid);
+    let begun = transactions.begin(begin.clone()).await?.into_inner();
+    let other = transactions.begin(begin).await?.into_inner();
+    let xid = format!("{:016x}", begun.xid);
     let http = reqwest::Client::builder().no_proxy().build()?;
+    // Like a service that passes requests on, this one would act before its future is polled.
+    let eager = tower::service_fn(|_| -> Ready<Result<Response<()>>> { panic!("it was called") });
+    let guess = Request::get("/").header(XID_HEADER, &xid).body(())?;
+    assert_eq!(IncomingXid::new(eager).oneshot(guess).await?.status(), 400);
+    assert!(
+        context::unmarked::is_excused(),
+        "the process has had no XID"
+    );
+    // If these took the call "a", the next request would count as a repeat.
+    for proof in ["", &other.proof] {
+        let request = http.put(&url).header(XID_HEADER, &xid);
+        let request = request.header(PROOF_HEADER, proof).header(CALL_HEADER, "a");
+        let response = request.send().await?;
+        assert_eq!(response.status(), 400);
+        assert!(response.text().await?.contains(PROOF_HEADER));
+    }
     for (call, status, text) in [
         ("a", 200, "0"),
         ("b", 200, "1"),
@@ -68,6 +97,7 @@ async fn repeat_calls(coordinator: String) -> Result<()> {
         ("c", 424, "had ended"),
     ] {
         let request = http.put(&url).header(XID_HEADER, &xid);
+        let request = request.header(PROOF_HEADER, &begun.proof);
         let response = request.header(CALL_HEADER, call).send().await?;
         let headers = response.headers();
         assert_eq!(response.status(), status);

@@ -268,7 +268,8 @@ class StarterTest {
         var carried = new CompletableFuture<Callable<T>>();
         app.getBean(Desk.class).next(() -> carried.complete(XidContext.carry(task)));
         String url = "http://127.0.0.1:" + app.getEnvironment().getProperty("local.server.port") + "/desk";
-        new RestTemplate().exchange(RequestEntity.post(url).header(Xid.HEADER, xid.toString()).build(), Void.class);
+        var request = RequestEntity.post(url).header(Xid.HEADER, xid.toString());
+        new RestTemplate().exchange(request.header(Support.PROOF, Support.proof(xid)).build(), Void.class);
         return carried.get();
     }
 

@@ -10,10 +10,13 @@ from collections.abc import Callable, Iterator, Mapping, MutableMapping
 from contextlib import contextmanager
 from typing import Any
 
-from .._context.scope import Scope, current_scope
+from .._context.scope import Scope, current_scope, log
 from .._context.unmarked import note_lost_request, note_serving
 from .._context.xid import parse_xid
-from .._errors import InvalidXidError
+from .._coordinator.client import default_coordinator
+from .._coordinator.member import CallError
+from .._coordinator.proofs import proofs_of
+from .._errors import BeginError, InvalidXidError
 
 _XID = "x-accede-xid"
 _SEATA_XID = "tx_xid"
@@ -22,7 +25,8 @@ _CONTEXT = "x-accede-context"
 _MAX_DEADLINE_MS = 2**32 - 1
 
 CALL = "x-accede-call"
-HEADERS = (_XID, _SEATA_XID, _DEADLINE, _CONTEXT, CALL)
+PROOF = "x-accede-proof"
+HEADERS = (_XID, _SEATA_XID, PROOF, _DEADLINE, _CONTEXT, CALL)
 ROLLBACK_ONLY = "x-accede-rollback-only"
 JOINED = "x-accede-joined"
 WRITTEN = "x-accede-written"
@@ -47,10 +51,21 @@ def outgoing_headers() -> dict[str, str]:
     scope = current_scope()
     if scope.xid is None:
         return {}
-    if scope.deadline is None:
-        return {_XID: scope.xid}
-    left_ms = max(0, int((scope.deadline - time.monotonic()) * 1000))
-    return {_XID: scope.xid, _DEADLINE: str(left_ms)}
+    headers = {_XID: scope.xid}
+    if proofs := proofs_of(scope.xid) or _fetch_proofs(scope.xid):
+        headers[PROOF] = ",".join(proofs)
+    if scope.deadline is not None:
+        headers[_DEADLINE] = str(max(0, int((scope.deadline - time.monotonic()) * 1000)))
+    return headers
+
+
+def _fetch_proofs(xid: str) -> list[str]:
+    """A process lacks the key only while all its XIDs have come from `use_xid`."""
+    try:
+        default_coordinator()._check_proof({})
+    except (BeginError, CallError) as error:
+        log.warning("a call in transaction %s has no proof, and may be refused: %s", xid, error)
+    return proofs_of(xid)
 
 
 def new_call_id(method: object) -> str | None:
@@ -149,8 +164,8 @@ def read_headers(
         )
     if xids:
         deadline = min(map(_read_deadline, values(_DEADLINE)), default=None)
-        call_id = _read_call_id(values(CALL))
-        return Scope(xids.pop(), deadline, request=f"{method} {path}", call_id=call_id)
+        request, call_id = f"{method} {path}", _read_call_id(values(CALL))
+        return Scope(xids.pop(), deadline, request=request, call_id=call_id, proofs=values(PROOF))
     if strict and CALLBACK_ID.fullmatch(header("webhook-id") or "") and _is_for_action(path):
         # Nothing is verified yet, so this is not `local`. An action's handlers enter that.
         return Scope()

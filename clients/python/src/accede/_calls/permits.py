@@ -1,4 +1,8 @@
-"""Runs a call at most once: a request with `x-accede-call` needs the coordinator's permit."""
+"""Decides whether a request under an XID may run.
+
+It must prove that it belongs to the transaction. With `x-accede-call`, it also needs the
+coordinator's permit, so that it runs at most once.
+"""
 
 from __future__ import annotations
 
@@ -9,20 +13,32 @@ import secrets
 import threading
 from collections.abc import Callable
 from contextlib import suppress
+from dataclasses import dataclass
 from queue import Full, Queue
 
 from .._context.scope import Scope, inherited_scope, log
+from .._context.unmarked import note_xid
 from .._context.waiting import in_thread
 from .._context.work import obstacle
 from .._coordinator.client import about, default_coordinator
 from .._coordinator.member import CallError
+from .._coordinator.proofs import is_proved
 from .._errors import BeginError
-from .headers import SAFE_METHODS, onward_call_id
+from .headers import PROOF, ROLLBACK_ONLY, SAFE_METHODS, WRITTEN, confirmation, onward_call_id
 
 # The coordinator may wait for 3 s until an earlier attempt is released.
 _SECONDS_PER_START = 5.0
 _MAX_QUEUED_RELEASES = 1000
 _RELEASING_THREADS = 2
+
+
+@dataclass(frozen=True)
+class Refusal:
+    """The response to a request whose handler must not run."""
+
+    status: int
+    text: str
+    headers: tuple[tuple[str, str], ...] = ()
 
 
 def is_served_further_out(scope: Scope) -> bool:
@@ -35,8 +51,13 @@ def is_served_further_out(scope: Scope) -> bool:
     return scope.call_id in (outer.call_id, onward_call_id(outer.call_id))
 
 
-def ask_permit(scope: Scope, target: str | None = None) -> str | None:
+def ask_permit(scope: Scope, target: str | None = None) -> Refusal | None:
     """Returns the refusal if the handler must not run. `target` defaults to `scope.request`."""
+    # First, because a repeated call rolls the transaction back.
+    if _lacks_proof(scope) and (refusal := _check_proof(scope)):
+        return refusal
+    if scope.xid:
+        note_xid()
     if not _needs_permit(scope):
         return None
     request = {
@@ -57,13 +78,44 @@ def ask_permit(scope: Scope, target: str | None = None) -> str | None:
             return None
         reason = response.get("reason") or "the coordinator refused it"
     log.warning("%s did not run in transaction %s: %s", scope.request, scope.xid, reason)
-    return f"this request did not run, so roll back {scope.xid}: {reason}"
+    # An earlier attempt may have written.
+    marks = (*confirmation(scope), (WRITTEN, "1"), (ROLLBACK_ONLY, "1"))
+    return Refusal(424, f"this request did not run, so roll back {scope.xid}: {reason}", marks)
 
 
-async def ask_permit_async(scope: Scope, target: str | None = None) -> str | None:
-    if not _needs_permit(scope):
-        return None
+async def ask_permit_async(scope: Scope, target: str | None = None) -> Refusal | None:
+    if not (_needs_permit(scope) or _lacks_proof(scope)):
+        return ask_permit(scope, target)
     return await asyncio.wrap_future(in_thread(lambda: ask_permit(scope, target)))
+
+
+def _lacks_proof(scope: Scope) -> bool:
+    return scope.xid is not None and not is_proved(scope.xid, scope.proofs)
+
+
+def _check_proof(scope: Scope) -> Refusal | None:
+    """Only the coordinator knows whether a transaction needs a proof."""
+    request = {**about(str(scope.xid)), "proof": ",".join(scope.proofs)}
+    try:
+        if default_coordinator()._check_proof(request):
+            return None
+        refusal = Refusal(
+            400,
+            f"the request names transaction {scope.xid} without a valid {PROOF}, so nothing was "
+            "done; send it through Accede's client or with outgoing_headers(), upgrade every "
+            "service that passes it on, let gateways pass that header, and give all services the "
+            "same coordinator",
+        )
+        log.warning("refused %a: %s", scope.request, refusal.text)
+    except (BeginError, CallError) as error:
+        # The error names the coordinator's address, which is not for outsiders.
+        refusal = Refusal(
+            424,
+            "nothing was done, because the coordinator did not say whether the request may join "
+            f"transaction {scope.xid}",
+        )
+        log.warning("refused %a: %s: %s", scope.request, refusal.text, error)
+    return refusal
 
 
 def _needs_permit(scope: Scope) -> bool:

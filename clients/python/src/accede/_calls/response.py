@@ -276,11 +276,6 @@ class BufferedResponse(Verdict):
         return self.is_started and self.is_success and not self.is_released
 
 
-def refusal_headers(scope: Scope) -> list[tuple[str, str]]:
-    """For a request that has got no permit. An earlier attempt may have written."""
-    return [*confirmation(scope), (WRITTEN, "1"), (ROLLBACK_ONLY, "1")]
-
-
 def may_start_early(headers: Mapping[str, str]) -> bool:
     """Whether a called service may have released this response before it was done."""
     return _is_event_stream(headers) or _length(headers) > _MAX_BUFFERED_BYTES

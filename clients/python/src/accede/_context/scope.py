@@ -85,6 +85,8 @@ class Scope:
     """The method and path of the request that it serves."""
     call_id: str | None = None
     """The `x-accede-call` of that request."""
+    proofs: list[str] = field(default_factory=list, repr=False)
+    """Its `x-accede-proof`, which must be checked before it runs."""
     at_end: Callable[[Scope], object] | None = None
     """Releases the request's permit if the call may be repeated, or ends `note_lost_request`."""
     rollback_reason: str | None = None
@@ -119,7 +121,8 @@ class Scope:
     has_logged_refusal: bool = False
 
     def __post_init__(self) -> None:
-        if self.xid:
+        # A request has yet to prove its XID.
+        if self.xid and not self.request:
             note_xid()
 
     @property

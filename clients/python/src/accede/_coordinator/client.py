@@ -19,6 +19,7 @@ from .._errors import BeginError, OutcomeUnknownError, RolledBackError
 from .credentials import Credentials, File
 from .json import to_base64
 from .member import CallError, Member
+from .proofs import learn_key
 
 
 class Outcome(str, Enum):
@@ -61,6 +62,7 @@ _PATIENCE = {
     "Keys/Commit": 30.0,
     "RollBack": 5.0,
     "GetOutcome": 10.0,
+    "Calls/CheckProof": 10.0,
     "Calls/Start": 10.0,
     "Calls/Release": 2.0,
 }
@@ -146,14 +148,21 @@ class Coordinator:
         return _outcome(self._ask("GetOutcome", xid))
 
     def _begin(self, method: str, name: str, timeout: float, **fields: str) -> str:
-        request = {"name": name, "timeout_ms": round(timeout * 1000), **fields}
+        request = {"name": name, "timeout_ms": round(timeout * 1000), "require_proof": True}
         try:
             # A retry after a lost response leaves an empty transaction, which times out.
-            response = self._call(method, request)
+            response = self._call(method, {**request, **fields})
         except CallError as error:
             raise BeginError(f"cannot begin transaction {name!r}: {error}") from None
         note_xid()
+        learn_key(response.get("proof_key", ""))
         return f"{int(response['xid']):016x}"
+
+    def _check_proof(self, request: dict[str, str]) -> bool:
+        """Also learns the key, which is all that an empty request asks for. Raises CallError."""
+        response = self._call("Calls/CheckProof", request)
+        learn_key(response["proof_key"])
+        return bool(response["accepted"])
 
     def _commit(self, xid: str, undo_wait: float, result: bytes | None = None) -> Verdict:
         if result is None:

@@ -30,6 +30,7 @@ _MAX_RESPONSE_BYTES = 2 << 20
 _FIELDS = {
     "Actions/Add": "branch",
     "Actions/End": "rolled_back",
+    "Calls/CheckProof": "accepted",
     "Calls/Start": "granted",
     "Calls/Release": "released",
     "Keys/Claim": "state",

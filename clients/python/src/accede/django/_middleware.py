@@ -15,8 +15,8 @@ from django.http import HttpRequest, HttpResponse, HttpResponseBadRequest
 
 from .._calls.body import BufferedBody
 from .._calls.headers import REFUSAL_TYPE, read_environ, showing_onward_id
-from .._calls.permits import ask_permit, ask_permit_async, is_served_further_out
-from .._calls.response import BufferedResponse, Verdict, refusal_headers
+from .._calls.permits import Refusal, ask_permit, ask_permit_async, is_served_further_out
+from .._calls.response import BufferedResponse, Verdict
 from .._context.scope import Resumable, Scope
 from .._errors import InvalidXidError
 
@@ -64,7 +64,7 @@ class XidMiddleware:
 
     def _respond(self, request: HttpRequest, scope: Scope) -> Any:
         if refusal := ask_permit(scope):
-            return _refuse_call(scope, refusal)
+            return _refuse_call(refusal)
         response = None
         try:
             with (steps := Resumable(scope)), showing_onward_id(request.META, scope):
@@ -80,7 +80,7 @@ class XidMiddleware:
 
     async def _respond_async(self, request: HttpRequest, scope: Scope) -> Any:
         if refusal := await ask_permit_async(scope):
-            return _refuse_call(scope, refusal)
+            return _refuse_call(refusal)
         response = None
         try:
             with (steps := Resumable(scope)), showing_onward_id(request.META, scope):
@@ -175,8 +175,8 @@ class _Exchange:
             response.content = body
 
 
-def _refuse_call(scope: Scope, refusal: str) -> HttpResponse:
-    return HttpResponse(refusal, REFUSAL_TYPE, 424, headers=dict(refusal_headers(scope)))
+def _refuse_call(refusal: Refusal) -> HttpResponse:
+    return HttpResponse(refusal.text, REFUSAL_TYPE, refusal.status, headers=dict(refusal.headers))
 
 
 async def _ready(response: HttpResponseBadRequest) -> HttpResponseBadRequest:

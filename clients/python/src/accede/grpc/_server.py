@@ -12,8 +12,8 @@ import grpc
 from grpc import aio
 
 from .._calls.headers import MissingXidError, confirmation, read_headers
-from .._calls.permits import ask_permit, ask_permit_async, is_served_further_out
-from .._calls.response import Verdict, refusal_headers
+from .._calls.permits import Refusal, ask_permit, ask_permit_async, is_served_further_out
+from .._calls.response import Verdict
 from .._context.scope import Resumable, Scope, inherited_scope, log
 from .._errors import InvalidXidError
 from ._status import BufferedStatus
@@ -132,11 +132,15 @@ class _Served:
         if is_served_further_out(self._scope):
             self._scope, self._steps = Scope(), Resumable(inherited_scope())
 
-    def _abortion(self, context: Any, refusal: str | None) -> tuple[grpc.StatusCode, str] | None:
+    def _abortion(
+        self, context: Any, refusal: Refusal | None
+    ) -> tuple[grpc.StatusCode, str] | None:
         if refusal is None:
             return self._invalid
-        context.set_trailing_metadata(tuple(refusal_headers(self._scope)))
-        return grpc.StatusCode.ABORTED, refusal
+        context.set_trailing_metadata(refusal.headers)
+        if refusal.status == 400:
+            return grpc.StatusCode.INVALID_ARGUMENT, refusal.text
+        return grpc.StatusCode.ABORTED, refusal.text
 
     @contextmanager
     def _serving(self, context: Any) -> Iterator[Any]:

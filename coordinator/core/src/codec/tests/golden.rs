@@ -536,6 +536,14 @@ fn golden_of_level_7() -> Vec<(Command, &'static str)> {
             "3101000000000000000161",
         ),
         (Command::NoteRewind(crate::Epoch(3)), "3203"),
+        (
+            Command::SetProofKey([7; 32]),
+            "330707070707070707070707070707070707070707070707070707070707070707",
+        ),
+        (
+            Command::WaiveProof(crate::Xid::new(1).unwrap()),
+            "340100000000000000",
+        ),
         (Command::LimitBranches(1_000), "2be807"),
         (Command::StopKeyed(stop), "2c010000000000000001610162"),
     ]

@@ -46,7 +46,7 @@ impl DtmService {
             };
             let xid = self
                 .worker
-                .begin_by("a DTM client", command)
+                .begin_by("a DTM client", true, command)
                 .await
                 .map_err(|refusal| error(*refusal))?;
             // A concurrent request with the same gid may have begun the transaction first.

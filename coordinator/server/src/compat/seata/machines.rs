@@ -236,7 +236,7 @@ impl Peer {
             };
             Ok(Command::BeginKeyed(begin.into()))
         };
-        self.worker.begin_by(self.name(), begin).await
+        self.worker.begin_by(self.name(), false, begin).await
     }
 
     /// Returns a branch id for one state of a Seata state machine saga. The application's saga

@@ -39,6 +39,8 @@ impl Peer {
                 name,
                 timeout_ms: timeout_ms.min(MAX_TIMEOUT_MS),
                 parent: 0,
+                // Seata passes on nothing but the XID.
+                require_proof: false,
             };
             self.worker.begin(self.name(), request).await?
         };

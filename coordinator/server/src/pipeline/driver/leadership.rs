@@ -51,6 +51,9 @@ impl Driver {
         commands.push(accede_core::Command::LimitBranches(
             self.context.config.max_branches,
         ));
+        if self.context.state.read().proof_key().is_none() {
+            commands.push(accede_core::Command::SetProofKey(rand::random()));
+        }
         // In the new leader's first entry, end the leases of worker ids that have no XIDs left,
         // before a client can renew one.
         commands.extend(self.context.state.read().set_spoilt_workers_aside());

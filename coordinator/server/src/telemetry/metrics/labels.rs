@@ -4,7 +4,7 @@ use accede_core::{Command, Counts, RollBackReason, StepOver};
 use accede_proto::v1::refusal::Code;
 
 /// The metric label for each kind of command, in the order of [`verb`].
-pub(super) const VERBS: [&str; 45] = [
+pub(super) const VERBS: [&str; 47] = [
     "take_office",
     "lease_worker",
     "end_lease",
@@ -50,6 +50,8 @@ pub(super) const VERBS: [&str; 45] = [
     "place_database",
     "name_client",
     "note_rewind",
+    "set_proof_key",
+    "waive_proof",
 ];
 
 pub(super) fn verb(command: &Command) -> usize {
@@ -99,6 +101,8 @@ pub(super) fn verb(command: &Command) -> usize {
         Command::PlaceDatabase(..) => 42,
         Command::NameClient(..) => 43,
         Command::NoteRewind(_) => 44,
+        Command::SetProofKey(_) => 45,
+        Command::WaiveProof(_) => 46,
     }
 }
 

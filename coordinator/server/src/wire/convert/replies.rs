@@ -15,6 +15,7 @@ pub(crate) fn lease(lease: &core::Lease, cluster: &Bytes) -> v1::Lease {
         ttl_ms: lease.ttl_ms,
         cluster_id: cluster.clone(),
         begun_through: lease.begun_through.map_or(0, Xid::get),
+        proof_key: Bytes::new(),
     }
 }
 

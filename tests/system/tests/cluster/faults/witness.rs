@@ -266,6 +266,7 @@ impl Caller {
             name: "witness".to_owned(),
             timeout_ms: PATIENCE.as_millis() as u32,
             parent: 0,
+            require_proof: false,
         };
         let xid = transactions.begin(request).await?.into_inner().xid;
         let outcome = transactions.commit(CommitRequest { xid }).await?;

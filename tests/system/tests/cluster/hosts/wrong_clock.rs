@@ -42,6 +42,7 @@ async fn use_ids(daemon: &Daemon) -> Result<u64> {
         name: "unary".to_owned(),
         timeout_ms: 1_000,
         parent: 0,
+        require_proof: false,
     };
     let unary = TransactionsClient::connect(daemon.url())
         .await?

@@ -190,7 +190,7 @@ impl Shop<'_> {
             self.front.does(&["order", AT]).await?.parse()?,
         );
         accede_link::context::scope(
-            propagate::read(&sent)?,
+            propagate::read(&sent).await?,
             raw_sql("INSERT INTO paid VALUES (1)").execute(&agent.postgres_pool("own")?),
         )
         .await?;

@@ -5,6 +5,7 @@ use accede_proto::v1::{
     saga_step_client::SagaStepClient,
     saga_step_server::{SagaStep, SagaStepServer},
 };
+use accede_proto::{PROOF_HEADER, XID_HEADER};
 use accede_rm_agent::{
     idempotency::{IdempotencyLayer, Once},
     propagate::IncomingXidLayer,
@@ -174,9 +175,12 @@ impl Client {
         let transactions = TransactionClient::connect(&f.daemon.url()).await?;
         for (commits, expected) in [(false, "9"), (true, "9"), (true, "9*")] {
             let global = transactions.begin(Options::new("order")).await?;
+            let mut own = Default::default();
+            accede_link::propagate::write(&mut own, Some(global.context()));
             let headers = [
                 (KEY, "global"),
-                (accede_proto::XID_HEADER, &global.xid().to_string()),
+                (XID_HEADER, own[XID_HEADER].to_str()?),
+                (PROOF_HEADER, own[PROOF_HEADER].to_str()?),
             ];
             assert_eq!(self.post("/a", &headers, "tea").await, expected);
             order::end(&transactions, global, commits, SOON).await?;

@@ -133,6 +133,7 @@ async fn saga(daemon: &Daemon, url: &str, attempt_timeout_ms: u32) -> Result<u64
         name: "saga".into(),
         timeout_ms: 600_000,
         parent: 0,
+        require_proof: false,
     };
     let xid = client.begin(begin).await?.into_inner().xid;
     let step = v1::SagaStepPlan {

@@ -68,6 +68,7 @@ impl Issued {
             name: "unary".to_owned(),
             timeout_ms: 3_600_000,
             parent: 0,
+            require_proof: false,
         };
         let mut transactions = TransactionsClient::connect(daemon.url()).await?;
         self.id(

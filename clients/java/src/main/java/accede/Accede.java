@@ -217,8 +217,11 @@ public final class Accede {
                 lock.requireHeld();
             }
             // A retry may begin a second transaction. The first one then stays empty and times out.
-            Answer begun = lock == null ? call(Rpc.BEGIN, Map.of("name", name, "timeout_ms", timeoutMs))
-                    : call(Rpc.BEGIN_UNDER_LOCK, Map.of("name", name, "timeout_ms", timeoutMs, "lock", lock.id));
+            Answer begun = lock == null
+                    ? call(Rpc.BEGIN, Map.of("name", name, "timeout_ms", timeoutMs, "require_proof", true))
+                    : call(Rpc.BEGIN_UNDER_LOCK,
+                            Map.of("name", name, "timeout_ms", timeoutMs, "require_proof", true, "lock", lock.id));
+            Proofs.learnKey(begun);
             return new Xid(Long.parseLong(begun.text("xid")));
         } catch (IOException | IllegalArgumentException | LockLostException error) {
             throw new BeginException(name, error);

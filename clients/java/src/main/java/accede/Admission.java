@@ -1,5 +1,6 @@
 package accede;
 
+import java.time.Duration;
 import java.util.List;
 import java.util.function.Function;
 
@@ -20,9 +21,12 @@ record Admission(boolean isStrict, boolean isLocalByDefault, Accede client) {
     /** Throws an {@link IllegalArgumentException}, whose message is for the caller, if the request is refused. */
     Scope admit(Function<String, List<String>> headers, boolean isSafeMethod, boolean mayBeCallback) {
         Contextless.noteServing();
-        Xid xid = Xid.fromHeaders(headers).orElse(null);
+        Xid xid = Xid.namedIn(headers).orElse(null);
         if (xid != null) {
-            return Scope.ofRequest(xid, Headers.readTimeLeft(headers), Headers.readCallId(headers), client);
+            Duration timeLeft = Headers.readTimeLeft(headers);
+            String callId = Headers.readCallId(headers);
+            Proofs.check(xid, headers, client);
+            return Scope.ofRequest(xid, timeLeft, callId, client);
         }
         if (isStrict && !isSafeMethod) {
             if (mayBeCallback && Headers.isCallback(headers)) {
@@ -37,6 +41,15 @@ record Admission(boolean isStrict, boolean isLocalByDefault, Accede client) {
             return Scope.ofUnmarkedRequest(!isSafeMethod);
         }
         return isLocalByDefault ? Scope.ofOrdinaryRequest(client, isSafeMethod) : Scope.ofUnmarkedRequest(false);
+    }
+
+    /** Whether {@link #admit} has to wait for the coordinator. */
+    static boolean mustAsk(Function<String, List<String>> headers) {
+        try {
+            return Xid.namedIn(headers).filter(xid -> !Proofs.isProved(xid, headers)).isPresent();
+        } catch (IllegalArgumentException malformed) {
+            return false;
+        }
     }
 
     /** Returns the scope of the container's work around a request, such as its error page, which joins nothing. */

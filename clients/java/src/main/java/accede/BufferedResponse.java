@@ -22,7 +22,7 @@ import java.util.function.BooleanSupplier;
 final class BufferedResponse extends HttpServletResponseWrapper {
     private static final System.Logger LOG = System.getLogger(XidFilter.class.getName());
     private static final String CONTENT_ENCODING = "Content-Encoding";
-    private static final int FAILED_DEPENDENCY = 424;
+    static final int FAILED_DEPENDENCY = 424;
 
     private enum State {
         BUFFERED,

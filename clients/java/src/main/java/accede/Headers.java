@@ -15,7 +15,7 @@ import java.util.stream.Stream;
 final class Headers {
     /** A request in a transaction has only its own values of these. */
     static final List<String> NAMES =
-            List.of(Xid.HEADER, Xid.SEATA_HEADER, Xid.DEADLINE_HEADER, StrictCall.ID_HEADER);
+            List.of(Xid.HEADER, Xid.SEATA_HEADER, Proofs.HEADER, Xid.DEADLINE_HEADER, StrictCall.ID_HEADER);
 
     /** With the value {@link #NO_CONTEXT}, it says that a strict client's thread may have lost its XID. */
     static final String CONTEXT = "x-accede-context";
@@ -36,10 +36,14 @@ final class Headers {
         if (scope.xid == null) {
             return Map.of();
         }
-        return scope.timeLeft()
-                .map(left -> Map.of(Xid.HEADER, scope.xid.toString(),
-                        Xid.DEADLINE_HEADER, Long.toString(Math.max(0, left.toMillis()))))
-                .orElseGet(() -> Map.of(Xid.HEADER, scope.xid.toString()));
+        var headers = new HashMap<>(Map.of(Xid.HEADER, scope.xid.toString()));
+        String proof = Proofs.outgoing(scope.xid, scope.client);
+        if (!proof.isEmpty()) {
+            headers.put(Proofs.HEADER, proof);
+        }
+        scope.timeLeft().ifPresent(
+                left -> headers.put(Xid.DEADLINE_HEADER, Long.toString(Math.max(0, left.toMillis()))));
+        return Map.copyOf(headers);
     }
 
     /**

@@ -15,6 +15,7 @@ enum Rpc {
     RENEW("Locks/Renew", "lock"),
     RELEASE("Locks/Release", null),
     BEGIN_UNDER_LOCK("Locks/Begin", "xid"),
+    CHECK_PROOF("Calls/CheckProof", "accepted"),
     START_CALL("Calls/Start", "granted"),
     RELEASE_CALL("Calls/Release", null),
     REPORT_POOL("Pools/Report", "contended");

@@ -53,12 +53,21 @@ public record Xid(long bits) implements Serializable {
     }
 
     /**
-     * Reads the XID of a request, for a server that cannot use {@link XidFilter}.
+     * Reads the XID of a request, for a server that cannot use {@link XidFilter}. It checks the request's proof, for
+     * which it may have to ask the coordinator.
      *
      * @param headers returns all values of a header, or null
-     * @throws IllegalArgumentException if a value is malformed or the request names two transactions; respond with 400
+     * @throws IllegalArgumentException if a value is malformed, the request names two transactions, or its proof is
+     *     not accepted; respond with 400
      */
     public static Optional<Xid> fromHeaders(Function<String, List<String>> headers) {
+        Optional<Xid> named = namedIn(headers);
+        named.ifPresent(xid -> Proofs.check(xid, headers, null));
+        return named;
+    }
+
+    /** Like {@link #fromHeaders}, but leaves the proof to the caller. */
+    static Optional<Xid> namedIn(Function<String, List<String>> headers) {
         Xid found = null;
         for (String name : List.of(HEADER, SEATA_HEADER)) {
             for (String value : Optional.ofNullable(headers.apply(name)).orElse(List.of())) {

@@ -18,8 +18,8 @@ import java.util.Objects;
 import java.util.function.Function;
 
 /**
- * Runs each request in the transaction that its headers name, or in none. It responds with 400 if a header is malformed
- * or the request names two transactions.
+ * Runs each request in the transaction that its headers name, or in none. It responds with 400 if a header is
+ * malformed, or the request names two transactions or lacks the proof of its XID.
  *
  * <p>Under an XID it holds the response until the application is done, and replaces a success by 424 if the request's
  * work is not all in the transaction. A stream of events, or a body over 1 MiB, is released early, and later writes
@@ -120,8 +120,9 @@ public final class XidFilter implements Filter {
         try {
             scope = admission.admit(headersOf(http), isSafe(http), Actions.exist());
         } catch (IllegalArgumentException refused) {
-            BufferedResponse.sendText((HttpServletResponse) response, HttpServletResponse.SC_BAD_REQUEST,
-                    refused.getMessage());
+            int status = refused instanceof Proofs.Unchecked ? BufferedResponse.FAILED_DEPENDENCY
+                    : HttpServletResponse.SC_BAD_REQUEST;
+            BufferedResponse.sendText((HttpServletResponse) response, status, refused.getMessage());
             return;
         }
         if (scope.xid != null) {

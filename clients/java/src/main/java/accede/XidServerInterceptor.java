@@ -64,11 +64,16 @@ public final class XidServerInterceptor implements ServerInterceptor {
             // With a scope of its own, the call's writes would be hidden from the interceptor that has the permit.
             return new Listener<Q>(outer::runPart, outer::runPart).start(() -> next.startCall(call, headers));
         }
+        if (LateWork.isOnEventLoop() && Admission.mustAsk(name -> values(headers, name))) {
+            Executor workers = offEventLoop(call);
+            return new Listener<Q>(workers, workers).start(() -> interceptCall(call, headers, next));
+        }
         Scope scope;
         try {
             scope = admission.admit(name -> values(headers, name), call.getMethodDescriptor().isSafe(), false);
         } catch (IllegalArgumentException refused) {
-            call.close(Status.INVALID_ARGUMENT.withDescription(refused.getMessage()), new Metadata());
+            Status status = refused instanceof Proofs.Unchecked ? Status.ABORTED : Status.INVALID_ARGUMENT;
+            call.close(status.withDescription(refused.getMessage()), new Metadata());
             return new ServerCall.Listener<>() { };
         }
         if (scope.xid == null) {
@@ -104,7 +109,7 @@ public final class XidServerInterceptor implements ServerInterceptor {
         }
     }
 
-    /** Runs the callbacks of one call in their order on other threads, because the first waits for the permit. */
+    /** Runs the callbacks of one call in their order on other threads, because the first waits for the coordinator. */
     private static Executor offEventLoop(ServerCall<?, ?> call) {
         Executor workers = Context.current().fixedContextExecutor(WORKERS);
         var latest = new AtomicReference<CompletableFuture<?>>(CompletableFuture.completedFuture(null));
