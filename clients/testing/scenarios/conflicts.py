@@ -4,7 +4,20 @@ from __future__ import annotations
 
 from concurrent.futures import Future
 
-from vocabulary import FAIL, A, B, block, call, catch, conflict_once, retry, same, scenario, threads
+from vocabulary import (
+    FAIL,
+    A,
+    B,
+    block,
+    call,
+    catch,
+    conflict_once,
+    retry,
+    same,
+    scenario,
+    threads,
+    transaction,
+)
 from world import Step, World
 
 _READ, _ALLOWED, _BUSY = ["sql", "SELECT 1 FROM entry"], ["respond", 404], ["respond", 409]
@@ -53,6 +66,23 @@ def a_conflict_is_retried_whatever_a_handler_makes_of_it(world: World) -> None:
 def an_error_is_not_retried_if_the_called_service_has_overcome_its_conflict(world: World) -> None:
     same(_runs(world, call(world.own_url, retry(conflict_once(world)), FAIL)), 1)
     same(_runs(world, call(world.own_url, catch(conflict_once(world)), B, FAIL)), 1)
+
+
+@scenario
+def retry_does_not_repeat_a_whole_transaction_that_has_written(world: World) -> None:
+    result = world.run(retry(transaction(["add", "ann", 5]), conflict_once(world)))
+    same((result, world.entries(), _balances(world)), (["40001"], set(), ["105"]))
+
+
+@scenario
+def retry_repeats_a_whole_transaction_that_has_only_read(world: World) -> None:
+    same(world.run(retry(transaction(_READ), conflict_once(world))), [])
+
+
+@scenario
+def retry_repeats_a_whole_transaction_that_has_rolled_back(world: World) -> None:
+    result = world.run(retry(catch(transaction(A, FAIL)), conflict_once(world)))
+    same((result, world.entries()), (["failed", "failed"], set()))
 
 
 @scenario

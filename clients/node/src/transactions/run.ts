@@ -124,6 +124,7 @@ async function runAndDecide<T>(
       throw new RolledBackError(error.xid, error.code, error.detail, true);
     });
     if (scope.remoteWork) forbidEnclosingRetries(scope.remoteWork);
+    else if (scope.hasWritten && !key) forbidEnclosingRetries(`the writes of transaction ${scope.xid}`);
     scope.decision = await calls.commit(scope.xid, key?.result);
     if (scope.decision.outcome !== Outcome.COMMITTED) throw rolledBackError(scope.decision);
     return result;

@@ -44,6 +44,9 @@ _BY_REASON = {
     "Between Rust services, a call that fails after a conflict always rolls back.": [
         "conflicts: a caller may repeat the call itself",
     ],
+    "`retry` repeats no attempt that has committed a local transaction with a write.": [
+        "conflicts: retry repeats a whole transaction that has rolled back",
+    ],
     "Only the client that has begun a transaction can run hooks for it.": [
         "repeated calls: an attempt that has left a hook is not repeated",
     ],

@@ -123,7 +123,7 @@ class Attempt:
 
 
 def forbid_enclosing_retries(what: str) -> None:
-    """For remote work that is about to commit in a transaction of its own."""
+    """For work that is about to commit in a transaction of its own."""
     for attempt in attempts.get():
         attempt.forbid(what)
 

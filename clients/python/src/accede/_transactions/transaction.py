@@ -231,6 +231,9 @@ class Transaction:
         undo_wait = self._undo_wait if waits else 0
         if reason is None and self._scope.remote_work:
             forbid_enclosing_retries(self._scope.remote_work)
+        # A transaction with a key has a result, which its repeat only returns.
+        elif reason is None and self._scope.may_have_written and self._scope.result is None:
+            forbid_enclosing_retries(f"the writes of transaction {self._name!r}")
 
         def decide() -> None:
             if reason is None:
