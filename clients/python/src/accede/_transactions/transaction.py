@@ -32,6 +32,7 @@ from .held_lock import begin, enclosing_coordinator
 from .keys import ARGUMENTS, Key, KeyOptions, keyed
 from .rerun import rerunning
 from .returned_work import refuse_returned_work
+from .routes import refuse_decorating_a_route
 
 
 def transaction(
@@ -103,6 +104,7 @@ class Transaction:
         self._undecided: set[Hooks] = set()
 
     def __call__(self, function: Function) -> Function:
+        refuse_decorating_a_route(function)
         return keyed(function, self._key, self._around) if self._key else self._around(function)
 
     def _around(self, function: Function) -> Function:
