@@ -61,7 +61,7 @@ fn decided(decision: Decision) -> EventBody {
 /// The next request, apart from the periodic questions about open branches.
 async fn next(connection: &mut Connection) -> v1::BranchRequest {
     loop {
-        let request = connection.next().await;
+        let request = connection.next_but_searches().await;
         if !matches!(request.body, Some(RequestBody::AskStanding(_))) {
             return request;
         }
@@ -395,7 +395,7 @@ async fn doom_waits_for_the_coordinator_and_a_missed_rollback_is_noticed() {
     soon(doom).await;
 
     let mut session = holder.hold(2).await;
-    let request = holder.connection.next().await;
+    let request = holder.connection.next_but_searches().await;
     assert!(matches!(request.body, Some(RequestBody::AskStanding(ask)) if ask.xids == [2]));
     let states = vec![State::RollingBack.into()];
     holder

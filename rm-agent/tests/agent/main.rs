@@ -84,7 +84,7 @@ async fn take_one(pool: AtPool, number: u64) {
 async fn serve_phase_one(connection: &mut Connection, count: usize) {
     let mut done = 0;
     while done < count {
-        let request = connection.next().await;
+        let request = connection.next_but_searches().await;
         match request.body {
             Some(RequestBody::Register(_)) => {
                 let granted = Registered {
@@ -177,7 +177,7 @@ async fn rollback_restores_the_row_and_many_commits_share_few_deletes() {
     let count = "SELECT count FROM stock WHERE product = 300";
     assert_eq!(number(&url, count).await, 99);
     send_order(&connection, 300, Action::RollBack, 1).await;
-    let answer = finished(connection.next().await);
+    let answer = finished(connection.next_but_searches().await);
     assert!(
         matches!(answer.result, Some(End::Finished(_))),
         "{answer:?}"
@@ -200,7 +200,7 @@ async fn rollback_restores_the_row_and_many_commits_share_few_deletes() {
     }
     let mut answered = BTreeSet::new();
     for _ in 1..=many {
-        let answer = finished(connection.next().await);
+        let answer = finished(connection.next_but_searches().await);
         assert!(
             matches!(answer.result, Some(End::Finished(_))),
             "{answer:?}"
@@ -245,7 +245,7 @@ async fn agent_recovers_when_its_database_comes_back() {
     send_order(&connection, 7, Action::RollBack, 1).await;
     send_order(&connection, 8, Action::Commit, 1).await;
     for _ in 0..2 {
-        let answer = finished(connection.next().await);
+        let answer = finished(connection.next_but_searches().await);
         assert!(
             matches!(answer.result, Some(End::Unavailable(_))),
             "{answer:?}"
@@ -256,7 +256,7 @@ async fn agent_recovers_when_its_database_comes_back() {
     let mut attempt = 2;
     let answer = loop {
         send_order(&connection, 7, Action::RollBack, attempt).await;
-        let answer = finished(connection.next().await);
+        let answer = finished(connection.next_but_searches().await);
         assert_eq!(answer.attempt, attempt);
         if !matches!(answer.result, Some(End::Unavailable(_))) || attempt > 10 {
             break answer;
@@ -295,7 +295,7 @@ async fn read_only_server_counts_as_unavailable() {
     while read_only_errors < 20 {
         attempt += 1;
         send_order(&connection, 7, Action::RollBack, attempt).await;
-        let answer = finished(connection.next().await);
+        let answer = finished(connection.next_but_searches().await);
         assert!(
             matches!(answer.result, Some(End::Unavailable(_))),
             "{answer:?}"
@@ -307,7 +307,7 @@ async fn read_only_server_counts_as_unavailable() {
     let answer = loop {
         attempt += 1;
         send_order(&connection, 7, Action::RollBack, attempt).await;
-        let answer = finished(connection.next().await);
+        let answer = finished(connection.next_but_searches().await);
         if !matches!(answer.result, Some(End::Unavailable(_))) {
             break answer;
         }

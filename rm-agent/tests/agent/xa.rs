@@ -51,7 +51,7 @@ impl Payloads {
     ) {
         let taking = tokio::spawn(S::take_one(S::pool(agent, RESOURCE), number));
         loop {
-            let request = connection.next().await;
+            let request = connection.next_but_searches().await;
             match request.body {
                 Some(RequestBody::Register(register)) => {
                     self.0.insert(number, register.payload);
@@ -91,7 +91,7 @@ impl Payloads {
     async fn order(&self, connection: &mut Connection, number: u64, action: Action) -> End {
         for attempt in 1..=40 {
             self.send_order(connection, number, action, attempt).await;
-            match finished(connection.next().await).result {
+            match finished(connection.next_but_searches().await).result {
                 Some(End::Unavailable(_) | End::Failed(_)) => {}
                 result => return result.expect("a result"),
             }
@@ -116,7 +116,7 @@ async fn prepared_branches_survive_crashes_and_any_agent_finishes_them<S: Server
     assert!(is_finished(&end), "{end:?}");
     server.stop();
     payloads.send_order(&connection, 1, Action::Commit, 1).await;
-    let answer = finished(connection.next().await);
+    let answer = finished(connection.next_but_searches().await);
     assert!(
         matches!(answer.result, Some(End::Unavailable(_))),
         "{answer:?}"
@@ -271,7 +271,7 @@ async fn disabled_or_exhausted_prepared_transactions_give_specific_errors() {
     let taking = tokio::spawn(Postgres::take_one(pool.clone(), 2));
     let withdrawn = soon(async {
         loop {
-            let request = connection.next().await;
+            let request = connection.next_but_searches().await;
             match request.body {
                 Some(RequestBody::Register(_)) => connection.answer(request.tag, granted()).await,
                 Some(RequestBody::Withdrawn(withdrawn)) => break withdrawn,
@@ -306,7 +306,7 @@ async fn disabled_or_exhausted_prepared_transactions_give_specific_errors() {
             loop {
                 tokio::select! {
                     taken = &mut taking => break taken.expect("ran").expect_err("no room"),
-                    request = connection.next() => {
+                    request = connection.next_but_searches() => {
                         let answer = match request.body {
                             Some(RequestBody::Register(_)) => granted(),
                             Some(RequestBody::Blocked(_)) => continue,

@@ -68,6 +68,17 @@ impl Connection {
         soon(next).await
     }
 
+    /// Like [`next`](Self::next), but skips the questions of the agent's search for leftovers, which
+    /// runs whenever it finds a branch on a real database.
+    pub async fn next_but_searches(&mut self) -> BranchRequest {
+        loop {
+            let request = self.next().await;
+            if !matches!(request.body, Some(RequestBody::AskEnded(_))) {
+                return request;
+            }
+        }
+    }
+
     pub async fn answer(&self, tag: u64, body: Body) {
         let event = BranchEvent {
             tag,
