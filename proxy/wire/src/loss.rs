@@ -92,6 +92,7 @@ pub struct Writes {
     expected_targets: VecDeque<u64>,
     /// A function, or a later statement of the same text, has changed rows.
     has_unknown_target: bool,
+    has_savepoint: bool,
     /// The failure that no rollback to a savepoint has taken back.
     failed: Option<Failed>,
 }
@@ -130,8 +131,15 @@ impl Writes {
         if is_release {
             self.rule.uncommitted.note_release();
         } else {
+            self.has_savepoint = true;
             self.rule.uncommitted.note_savepoint();
         }
+    }
+
+    /// Whether it has set a savepoint, with which the client may yet handle a failure.
+    #[must_use]
+    pub fn has_savepoint(&self) -> bool {
+        self.has_savepoint
     }
 
     /// Notes the table of a write whose command tag is still to come.

@@ -50,7 +50,11 @@ impl Session<'_> {
             is_write: self.is_writing,
             code: number.to_string(),
         };
-        let is_final = self.aborted.is_none() && !self.has_branch();
+        let mut is_final = self.aborted.is_none() && !self.has_branch();
+        // A first write that is refused begins no branch, but its savepoint still counts.
+        if is_final && cause != Cause::Disconnect && self.writes.has_savepoint() {
+            is_final = !matches!(self.is_open().await, Ok(true));
+        }
         self.judge(|writes| writes.fail(failed, is_final)).await;
     }
 

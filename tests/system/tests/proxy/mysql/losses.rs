@@ -14,7 +14,15 @@ use crate::{
 async fn caught_failure_of_a_write_prevents_the_global_commit() -> Result<()> {
     let f = Fixture::new(&[]).await?;
     let goes_on = ["BEGIN", TAKE, "INSERT INTO stock VALUES (2, 0)", "COMMIT"];
-    let own = [(&goes_on[..], "", Verdict::RollsBack)];
+    let refused = "UPDATE missing SET count = 0";
+    let handled = ["BEGIN", "SAVEPOINT a", refused, "ROLLBACK TO a", "COMMIT"];
+    let ignored = ["BEGIN", "SAVEPOINT a", refused, "COMMIT"];
+    let own = [
+        (&goes_on[..], "", Verdict::RollsBack),
+        (&handled, "", Verdict::Commits),
+        (&ignored, "", Verdict::RollsBack),
+        (&["SAVEPOINT a", refused], "", Verdict::RollsBack),
+    ];
     for (statements, _, verdict) in own.iter().chain(EVERYWHERE) {
         let xid = f.begin().await?;
         let mut client = f.client_in(xid).await?;
