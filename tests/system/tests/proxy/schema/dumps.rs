@@ -163,6 +163,8 @@ async fn schema_check_names_each_damaged_definition() -> Result<()> {
 #[tokio::test]
 async fn marked_restore_through_the_proxy_replaces_the_capture_too() -> Result<()> {
     let fixture = prepared().await?;
+    // `pg_restore --clean` cannot drop the key of a partition, with or without the proxy.
+    run(&fixture, "DROP TABLE event").await?;
     let file = fixture.home.path().join("dump");
     let file = &*file.to_string_lossy();
     output("pg_dump", &["-d", &fixture.url, "-Fc", "-f", file])?;
