@@ -41,6 +41,16 @@ def test_a_transaction_above_a_route_is_refused(kind, decorator):
             pass
 
 
+def test_a_transaction_above_a_websocket_is_refused():
+    app = FastAPI()
+    with pytest.raises(TypeError, match="above the route of chat"):
+
+        @accede.transaction("chat")
+        @app.websocket("/chat")
+        async def chat():
+            pass
+
+
 @pytest.mark.parametrize("kind", ROUTERS)
 def test_a_job_may_wrap_the_function_of_a_route(kind):
     app = ROUTERS[kind]()

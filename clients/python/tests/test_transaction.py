@@ -299,3 +299,8 @@ def test_a_wrapper_that_would_do_nothing_says_so():
         accede.carry(asyncio.sleep)(0)
     with pytest.raises(TypeError, match="constructor"):
         accede.transaction("test")(AbortError)
+
+
+def test_a_timeout_as_text_is_refused_with_the_remedy():
+    with pytest.raises(TypeError, match="seconds or a timedelta, not '30s'"):
+        accede.transaction("test", timeout="30s")

@@ -16,6 +16,8 @@ _MAX_SECONDS = 24 * 60 * 60
 
 
 def seconds(what: str, span: float | timedelta, least: float) -> float:
+    if isinstance(span, str):
+        raise TypeError(f"{what} must be a number of seconds or a timedelta, not {span!r}")
     value = span.total_seconds() if isinstance(span, timedelta) else span
     if not least <= value <= _MAX_SECONDS:
         raise ValueError(f"{what} must be between {least} and {_MAX_SECONDS} seconds, not {value}")

@@ -63,14 +63,17 @@ def _hook_flask_routes(module: Any) -> None:
 
 @when_imported("fastapi.routing")
 def _hook_fastapi_routes(module: Any) -> None:
-    plain_add = module.APIRouter.add_api_route
+    def noting(plain_add: Callable[..., Any]) -> Callable[..., Any]:
+        @functools.wraps(plain_add)
+        def add(router: Any, path: str, endpoint: Any, *args: Any, **options: Any) -> Any:
+            _note_handler(endpoint)
+            return plain_add(router, path, endpoint, *args, **options)
 
-    @functools.wraps(plain_add)
-    def add_api_route(router: Any, path: str, endpoint: Any, **options: Any) -> Any:
-        _note_handler(endpoint)
-        return plain_add(router, path, endpoint, **options)
+        return add
 
-    module.APIRouter.add_api_route = add_api_route
+    router = module.APIRouter
+    router.add_api_route = noting(router.add_api_route)
+    router.add_api_websocket_route = noting(router.add_api_websocket_route)
 
 
 class _Dependency:
