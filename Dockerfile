@@ -5,7 +5,7 @@
 #   docker build --target packages --output target/package .    the archive, the wheel and the npm package, for Linux
 #
 # coordinator/packaging/Containerfile explains the image and how to run it. compose.yaml runs it with a database.
-FROM docker.io/library/rust:1.95-bookworm AS build
+FROM docker.io/library/rust:1.100-bookworm AS build
 RUN apt-get update \
     && apt-get install --yes --no-install-recommends musl-tools python3 \
     && rm -rf /var/lib/apt/lists/*

@@ -19,7 +19,7 @@ jobs:
     runs-on: ubuntu-latest
     # ./dev installs Debian's packages. The version is fixed, because each Rust release brings new lints.
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       options: --init --shm-size=1g
     strategy:
       fail-fast: false
