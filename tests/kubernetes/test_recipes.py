@@ -67,7 +67,7 @@ class Recipes(unittest.TestCase):
             self.back_up_and_restore()
             self.use_the_sidecar()
             self.grow_a_single_node()
-        except (AssertionError, subprocess.TimeoutExpired):
+        except AssertionError, subprocess.TimeoutExpired:
             print(self.node.logs(), run("kubectl", "get", "pods,pvc,events"))
             raise
 

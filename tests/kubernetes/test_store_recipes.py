@@ -30,7 +30,7 @@ class StoreRecipes(unittest.TestCase):
             self.update()
             self.recover()
             self.restore()
-        except (AssertionError, subprocess.TimeoutExpired):
+        except AssertionError, subprocess.TimeoutExpired:
             print(self.node.logs(), run("kubectl", "get", "pods,pvc,events"))
             raise
 

@@ -4,8 +4,6 @@ MARK names the package's function that marks the background worker. Each request
 and the replica to use, so that the test can move traffic as a load balancer does.
 """
 
-from __future__ import annotations
-
 import json
 import queue
 import sys

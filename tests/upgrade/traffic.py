@@ -1,7 +1,5 @@
 """Sends requests without a pause, and remembers what the databases must contain."""
 
-from __future__ import annotations
-
 import itertools
 import json
 import threading

@@ -3,8 +3,6 @@
 One database is in AT mode, and the other has held sessions. `play` starts this test.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import re

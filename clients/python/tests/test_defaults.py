@@ -4,6 +4,7 @@ import os
 import socket
 import subprocess
 import sys
+import tomllib
 from contextlib import nullcontext, suppress
 from functools import partial
 from pathlib import Path
@@ -16,7 +17,6 @@ import psycopg
 import pytest
 import requests
 import sqlalchemy as sa
-import tomllib
 from django.core.checks import run_checks
 from django.db.transaction import on_commit
 from django.test import override_settings

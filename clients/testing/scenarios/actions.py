@@ -1,7 +1,5 @@
 """Actions: what the provider sees for each way in which a transaction can end."""
 
-from __future__ import annotations
-
 from provider import Event
 from vocabulary import (
     FAIL,

@@ -1,7 +1,5 @@
 """The endpoint at which the coordinator confirms and cancels actions, and runs saga steps."""
 
-from __future__ import annotations
-
 import itertools
 import json
 

@@ -1,7 +1,5 @@
 """Conflicts in a called service, after which the caller's `retries` runs the transaction again."""
 
-from __future__ import annotations
-
 from concurrent.futures import Future
 
 from vocabulary import (

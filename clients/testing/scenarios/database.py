@@ -1,7 +1,5 @@
 """The runner's own connection to the database."""
 
-from __future__ import annotations
-
 import subprocess
 import threading
 from contextlib import ExitStack

@@ -1,7 +1,5 @@
 """Calls and writes that fail, and whose errors somebody hides."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 import web

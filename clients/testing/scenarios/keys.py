@@ -1,7 +1,5 @@
 """Idempotency keys: a duplicate gets the first result, and runs nothing."""
 
-from __future__ import annotations
-
 import hashlib
 import json
 import uuid

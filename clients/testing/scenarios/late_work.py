@@ -1,7 +1,5 @@
 """Tasks that outlive their request or their block."""
 
-from __future__ import annotations
-
 import json
 import queue
 import threading

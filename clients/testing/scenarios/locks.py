@@ -1,7 +1,5 @@
 """Named locks: one holder at a time, and no commit of a holder that has lost its lock."""
 
-from __future__ import annotations
-
 from concurrent.futures import Future
 
 from processes import until

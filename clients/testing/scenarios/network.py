@@ -1,7 +1,5 @@
 """The way from the service to the coordinators, on which a scenario can lose or change calls."""
 
-from __future__ import annotations
-
 import http.client
 import json
 from collections.abc import Callable, Mapping
@@ -65,7 +63,7 @@ class _Relay(web.Peer):
             try:
                 response = web.post(self._member + path, json.dumps(request).encode(), own)
                 answer = json.loads(response.body)
-            except (OSError, ValueError, http.client.HTTPException):
+            except OSError, ValueError, http.client.HTTPException:
                 return _NO_RESPONSE
             self._network.log.append((method, answer))
             return web.json_response(answer, response.status)

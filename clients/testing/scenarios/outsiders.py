@@ -1,7 +1,5 @@
 """Requests that name a transaction whose XID they have only guessed."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping
 

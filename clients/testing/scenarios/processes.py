@@ -1,7 +1,5 @@
 """Starts, awaits and stops processes, for the scenarios and for examples/checkout."""
 
-from __future__ import annotations
-
 import os
 import random
 import signal
@@ -11,12 +9,9 @@ import time
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import ExitStack, suppress
 from pathlib import Path
-from typing import TypeVar
-
-_Value = TypeVar("_Value")
 
 
-def until(what: str, probe: Callable[[], _Value | None], seconds: float = 60) -> _Value:
+def until[Value](what: str, probe: Callable[[], Value | None], seconds: float = 60) -> Value:
     """Returns the probe's first result that is true."""
     deadline = time.monotonic() + seconds
     while True:

@@ -1,7 +1,5 @@
 """The other company, to which each handler of the service's actions reports."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass

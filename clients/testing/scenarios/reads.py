@@ -1,7 +1,5 @@
 """Which reads wait for the undecided writer of their row. These need held mode."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """Calls that something beneath the caller's client repeats."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping
 from functools import partial

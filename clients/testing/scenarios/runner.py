@@ -1,7 +1,5 @@
 """Plays the scenarios against one service, and exits with 1 if any fails."""
 
-from __future__ import annotations
-
 import argparse
 import importlib
 import os

@@ -1,7 +1,5 @@
 """More simultaneous orders for one row than a service's pool has connections."""
 
-from __future__ import annotations
-
 import json
 import threading
 from collections.abc import Callable, Mapping

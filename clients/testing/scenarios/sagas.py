@@ -1,7 +1,5 @@
 """Sagas: steps that the coordinator runs, and cancels in reverse order."""
 
-from __future__ import annotations
-
 from provider import Event
 from vocabulary import FAIL, REQUESTED, book, catch, saga, same, scenario, transaction
 from world import World

@@ -1,7 +1,5 @@
 """Runs a database, three coordinators, a proxy and the service under test."""
 
-from __future__ import annotations
-
 import base64
 import json
 import os

@@ -1,7 +1,5 @@
 """Transactions, responses, hooks and messages. README.md explains the routes and the steps."""
 
-from __future__ import annotations
-
 import json
 import uuid
 from collections.abc import Mapping

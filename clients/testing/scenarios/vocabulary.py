@@ -1,7 +1,5 @@
 """The words in which scenarios are written."""
 
-from __future__ import annotations
-
 import uuid
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor

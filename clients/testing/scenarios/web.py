@@ -1,7 +1,5 @@
 """The runner's HTTP client, and the server that stands for other services and a subscriber."""
 
-from __future__ import annotations
-
 import http.client
 import json
 import threading
@@ -58,7 +56,7 @@ def send(
         on_head()
         try:
             return Response(response.status, response.read(), True, dict(response.getheaders()))
-        except (http.client.IncompleteRead, ConnectionError):
+        except http.client.IncompleteRead, ConnectionError:
             return Response(response.status, b"", False)
     finally:
         connection.close()

@@ -1,7 +1,5 @@
 """What a scenario can do and see."""
 
-from __future__ import annotations
-
 import base64
 import hmac
 import json

@@ -1,7 +1,5 @@
 """What an order must leave behind: everything, or nothing."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 
 from .provider import Payment

@@ -1,7 +1,5 @@
 """One language's service with everything around it: what a scenario can do and see."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -4,8 +4,6 @@ Both ends send requests, and many are open at once. So each request waits for it
 thread of its own, and only the message on which a kill depends holds up its direction.
 """
 
-from __future__ import annotations
-
 import socket
 import threading
 from collections import defaultdict

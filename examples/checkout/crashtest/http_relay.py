@@ -1,7 +1,5 @@
 """Relays the service's calls to the coordinator and the provider, and its callbacks."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable
 

@@ -1,7 +1,5 @@
 """Kills the service at the exchanges of an order, one order for each kill."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 

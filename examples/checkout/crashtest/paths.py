@@ -1,7 +1,5 @@
 """The three paths that an order can take, and the exchanges on each."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from processes import until

@@ -1,7 +1,5 @@
 """Plays all scenarios against one language's service."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 

@@ -1,7 +1,5 @@
 """Relays the service's connections to its database or proxy, one round trip at a time."""
 
-from __future__ import annotations
-
 import re
 import select
 import socket

@@ -1,7 +1,5 @@
 """Reads protobuf messages by their field numbers, so that the test needs no generated code."""
 
-from __future__ import annotations
-
 from io import BytesIO
 
 _VARINT, _FIXED64, _DELIMITED, _FIXED32 = 0, 1, 2, 5

@@ -1,7 +1,5 @@
 """A fake provider of card payments and email, which keeps a ledger."""
 
-from __future__ import annotations
-
 import json
 import threading
 from dataclasses import dataclass, replace

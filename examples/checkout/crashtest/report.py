@@ -1,7 +1,5 @@
 """Collects the results, and prints them as a table or in the JSON format of the shop's demo."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import time
@@ -127,10 +125,12 @@ class Report:
 
 
 def _table(rows: list[list[str]]) -> list[str]:
-    widths = [max(map(len, column)) for column in zip(*rows)]
+    widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
 
     def rule(left: str, line: str, cross: str, right: str) -> str:
         return left + cross.join(line * (width + 2) for width in widths) + right
 
-    head, *body = ("│ " + " ┆ ".join(map(str.ljust, row, widths)) + " │" for row in rows)
+    head, *body = (
+        "│ " + " ┆ ".join(map(str.ljust, row, widths, strict=True)) + " │" for row in rows
+    )
     return [rule(*"┌─┬┐"), head, rule(*"╞═╪╡"), *body, rule(*"└─┴┘")]

@@ -1,7 +1,5 @@
 """The scenarios without a kill. Their orders are checked again at the end, with all others."""
 
-from __future__ import annotations
-
 import json
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """A small HTTP server on loopback, for the provider and the relays."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable
 from contextlib import suppress

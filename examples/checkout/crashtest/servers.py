@@ -1,7 +1,5 @@
 """Runs PostgreSQL, and a coordinator and a proxy for each service."""
 
-from __future__ import annotations
-
 import base64
 import json
 import os

@@ -1,7 +1,5 @@
 """Builds, starts and kills one language's service."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import threading

@@ -3,8 +3,6 @@
 The numbers are those of transactions.proto and branches.proto in proto/proto/accede/v1.
 """
 
-from __future__ import annotations
-
 from collections.abc import Hashable
 from dataclasses import dataclass
 

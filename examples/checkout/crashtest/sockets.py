@@ -1,7 +1,5 @@
 """What the relays of TCP connections share."""
 
-from __future__ import annotations
-
 import socket
 import threading
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Shows that the check can fail, and that the provider does not cover for the checkout."""
 
-from __future__ import annotations
-
 import json
 import unittest
 from dataclasses import replace

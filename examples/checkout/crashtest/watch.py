@@ -1,7 +1,5 @@
 """Follows one order through the relays, and kills the service at one of its exchanges."""
 
-from __future__ import annotations
-
 import re
 import threading
 import time

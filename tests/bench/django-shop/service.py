@@ -11,8 +11,6 @@ A running shop answers each line of its input with the number of requests that i
   end        ends the workload
 """
 
-from __future__ import annotations
-
 import random
 import secrets
 import sys

@@ -1,7 +1,5 @@
 """The models and views of a small Django shop. Nothing here knows about Accede."""
 
-from __future__ import annotations
-
 from django.db import connection, models, transaction
 from django.http import HttpRequest, HttpResponse, JsonResponse
 from django.urls import path

@@ -3,8 +3,6 @@
 Run it under clients/testing/with-proxy, with the packages of clients/python/tests/requirements.txt.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import re

@@ -1,24 +1,20 @@
 """Hooks an optional library whether it is imported before or after this package."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable
 from importlib.machinery import ModuleSpec
 from types import ModuleType
-from typing import Any, TypeVar
+from typing import Any
 
 from ._context.scope import log
-
-_Hook = TypeVar("_Hook", bound=Callable[[Any], None])
 
 _waiting: dict[str, Callable[[Any], None]] = {}
 
 
-def when_imported(name: str) -> Callable[[_Hook], _Hook]:
+def when_imported[T: Callable[[Any], None]](name: str) -> Callable[[T], T]:
     """Decorates a function that takes the module. It does not import the module."""
 
-    def register(hook: _Hook) -> _Hook:
+    def register(hook: T) -> T:
         if module := sys.modules.get(name):
             _run(hook, module)
         else:

@@ -31,6 +31,6 @@ _FORMER_MODULES: dict[type, str] = {
 
 def register_former_modules() -> None:
     for moved, name in _FORMER_MODULES.items():
-        former = f"{__package__}.{name}"
+        former = f"accede.{name}"
         sys.modules.setdefault(former, sys.modules[moved.__module__])
         moved.__module__ = former

@@ -3,8 +3,6 @@
 These have no place for a middleware, so importing the package is enough.
 """
 
-from __future__ import annotations
-
 import functools
 import inspect
 from typing import Any

@@ -1,7 +1,5 @@
 """Sends the current transaction with the requests of an `aiohttp.ClientSession`."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Collection, Iterator, Mapping
 from typing import Any

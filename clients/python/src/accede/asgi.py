@@ -1,7 +1,5 @@
 """Middleware for FastAPI, Starlette and other ASGI applications."""
 
-from __future__ import annotations
-
 import functools
 from collections import deque
 from collections.abc import Awaitable, Callable, Iterable, Mapping

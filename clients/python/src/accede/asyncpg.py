@@ -1,12 +1,10 @@
 """Makes the statements of asyncpg part of the current transaction."""
 
-from __future__ import annotations
-
 import asyncio
 import functools
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
-from typing import Any, TypeVar
+from typing import Any
 
 from asyncpg import Connection, FeatureNotSupportedError, InterfaceError, Pool, Record
 
@@ -19,13 +17,12 @@ from ._databases.registry import note_connection, note_database
 
 __all__ = ["install"]
 
-_Target = TypeVar("_Target")
 
 _PROBE_SECONDS = 5
 _POOL_RESET = "SELECT pg_advisory_unlock_all();\nCLOSE ALL;"
 
 
-def install(target: _Target) -> _Target:
+def install[Target](target: Target) -> Target:
     """Hooks a connection or a pool. Returns it."""
     if isinstance(target, Pool):
         _hook_pool(target)

@@ -1,9 +1,7 @@
 """Sends the current transaction with the requests of an httpx client."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Collection, Iterator
-from typing import Any, TypeVar
+from typing import Any
 
 from httpx import (
     AsyncByteStream,
@@ -24,10 +22,10 @@ from ._errors import UsageError
 
 __all__ = ["install"]
 
-_Client = TypeVar("_Client", bound="Client | AsyncClient")
 
-
-def install(client: _Client, *, strict: bool = True, allow: Collection[int] = ()) -> _Client:
+def install[T: Client | AsyncClient](
+    client: T, *, strict: bool = True, allow: Collection[int] = ()
+) -> T:
     """Hooks a client, which any number of transactions can then share. Returns the client.
 
     With `strict`, the transaction rolls back if a call fails, or gets a status of 400 or above that

@@ -1,19 +1,13 @@
 """Makes the statements of PyMySQL, mysqlclient, aiomysql and asyncmy part of the transaction."""
 
-from __future__ import annotations
-
-from typing import TypeVar
-
 from ._databases.errors import mysql_package
 from ._databases.mysql.drivers import hook
 from ._databases.registry import note_connection
 
 __all__ = ["install"]
 
-_Connection = TypeVar("_Connection")
 
-
-def install(connection: _Connection) -> _Connection:
+def install[T](connection: T) -> T:
     """Hooks a connection to `accede proxy`, and returns it. This can be repeated."""
     if not (mysql_package(connection) and hasattr(connection, "get_autocommit")):
         raise TypeError(

@@ -1,13 +1,11 @@
 """Makes the statements of psycopg 3 part of the current transaction."""
 
-from __future__ import annotations
-
 import functools
 import inspect
 import weakref
 from collections.abc import Callable, Generator
 from contextlib import suppress
-from typing import Any, TypeVar
+from typing import Any
 
 from psycopg import AsyncConnection, AsyncCursor, Connection, Cursor, Error, errors
 from psycopg.sql import Composed
@@ -20,12 +18,11 @@ from ._databases.registry import note_connection, note_database
 
 __all__ = ["install"]
 
-_Target = TypeVar("_Target")
 # psycopg writes each operation once, as a generator that `wait` drives, with or without asyncio.
 _Steps = Generator[Any, Any, Any]
 
 
-def install(target: _Target) -> _Target:
+def install[Target](target: Target) -> Target:
     """Hooks a connection or a pool of `psycopg_pool`, synchronous or not. Returns it."""
     if isinstance(target, (Connection, AsyncConnection)):
         _hook_connection(target)

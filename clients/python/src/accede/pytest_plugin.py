@@ -1,7 +1,5 @@
 """Marks a test run as a `job`, and has the fixture `accede_env`. pytest loads this by itself."""
 
-from __future__ import annotations
-
 import os
 import sys
 from collections.abc import Iterator

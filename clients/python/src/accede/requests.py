@@ -1,9 +1,7 @@
 """Sends the current transaction with the requests of a `requests.Session`."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator
-from typing import Any, TypeVar
+from typing import Any
 
 from requests import PreparedRequest, Response, Session
 from urllib3.exceptions import ConnectTimeoutError
@@ -16,10 +14,8 @@ from ._errors import UsageError
 
 __all__ = ["install"]
 
-_Session = TypeVar("_Session", bound=Session)
 
-
-def install(session: _Session, *, strict: bool = True, allow: Collection[int] = ()) -> _Session:
+def install[T: Session](session: T, *, strict: bool = True, allow: Collection[int] = ()) -> T:
     """Hooks a session, which any number of transactions can then share. Returns the session.
 
     With `strict`, the transaction rolls back if a call fails, or gets a status of 400 or above that

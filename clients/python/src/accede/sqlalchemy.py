@@ -1,9 +1,7 @@
 """Makes SQLAlchemy's statements part of the current transaction, and handles messages."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from sqlalchemy import Connection, Engine, event
 from sqlalchemy.engine import ExceptionContext
@@ -40,13 +38,12 @@ __all__ = [
     "record_async",
 ]
 
-_Engine = TypeVar("_Engine", bound="Engine | AsyncEngine")
 
 _MYSQL_DRIVERS = ("pymysql", "mysqldb", "aiomysql", "asyncmy")
 _LOGIN = "accede_login"
 
 
-def install(engine: _Engine) -> _Engine:
+def install[T: Engine | AsyncEngine](engine: T) -> T:
     """Hooks an engine, synchronous or not, that connects to `accede proxy`. Returns the engine.
 
     An engine for another kind of database, such as SQLite, cannot join a transaction. It works as

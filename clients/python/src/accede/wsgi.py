@@ -1,7 +1,5 @@
 """Middleware for Flask and other WSGI applications."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import ExitStack, suppress
 from http import HTTPStatus

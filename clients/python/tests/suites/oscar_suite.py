@@ -88,7 +88,7 @@ class Buyer:
                 self.counts["committed"] += 1
             except CanceledError:
                 self.counts["canceled"] += 1
-            except (requests.HTTPError, accede.RolledBackError):
+            except requests.HTTPError, accede.RolledBackError:
                 self.counts["failed"] += 1
 
     @accede.transaction("checkout", retries=RETRIES)

@@ -1,7 +1,5 @@
 """Replaces the shared scenarios that Rust ends safely in another way, or reaches in another way."""
 
-from __future__ import annotations
-
 import json
 import threading
 from collections.abc import Callable

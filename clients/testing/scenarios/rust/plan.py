@@ -1,7 +1,5 @@
 """Decides which scenarios Rust plays, with whom and over which protocol."""
 
-from __future__ import annotations
-
 import inspect
 import sys
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """The shared scenarios that cannot occur in Rust. A name that matches none fails the run."""
 
-from __future__ import annotations
-
 from vocabulary import SCENARIOS
 
 _BY_REASON = {

@@ -1,7 +1,5 @@
 """The servers and the world of a Rust service, which has neither a proxy nor relays."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import ExitStack
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Mistakes that could commit half of a transaction, and so roll it back."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable, Mapping
 from functools import partial

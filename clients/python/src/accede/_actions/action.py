@@ -1,12 +1,9 @@
 """An action: a function with a cancel, and optionally a confirm."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from datetime import timedelta
-from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast
+from typing import TYPE_CHECKING, Any, cast
 
-from .._context.scope import Function
 from .._context.waiting import running_loop
 from .._errors import ActionError, UsageError
 from .call import ActionCall
@@ -17,42 +14,39 @@ from .saga import Step
 if TYPE_CHECKING:
     from .registry import Actions
 
-_Input = TypeVar("_Input")
-_Result = TypeVar("_Result")
 
-
-class Action(Generic[_Input, _Result]):
+class Action[Input, Result]:
     """Created by `Actions.action`."""
 
     def __init__(
-        self, actions: Actions, name: str, timeout: float, run: Callable[..., _Result]
+        self, actions: Actions, name: str, timeout: float, run: Callable[..., Result]
     ) -> None:
         self.name, self._actions, self._timeout = name, actions, timeout
         self._handlers = {"run": Handler(run, is_run=True)}
         self.__doc__ = run.__doc__
 
-    def confirm(self, function: Function) -> Function:
+    def confirm[Function: Callable[..., Any]](self, function: Function) -> Function:
         """Decorates the handler that runs after the commit, until it succeeds."""
         return self._define("confirm", function)
 
-    def cancel(self, function: Function) -> Function:
+    def cancel[Function: Callable[..., Any]](self, function: Function) -> Function:
         """Decorates the handler that runs after a rollback, until it succeeds.
 
         It also runs if `run` failed or never started.
         """
         return self._define("cancel", function)
 
-    def __call__(self, input: _Input | None = None) -> _Result:
+    def __call__(self, input: Input | None = None) -> Result:
         """Runs the action in the current global transaction. Await it if `run` is asynchronous.
 
         Raises what `run` raises, or ActionError. Either way, the transaction rolls back.
         """
         call = ActionCall(self, input)
-        return cast(_Result, call.run_async() if self._handlers["run"].is_async else call.run())
+        return cast(Result, call.run_async() if self._handlers["run"].is_async else call.run())
 
     def step(
         self,
-        input: _Input | None = None,
+        input: Input | None = None,
         *,
         label: str | None = None,
         after: Sequence[Step | str] | None = None,
@@ -98,7 +92,7 @@ class Action(Generic[_Input, _Result]):
         fence = Fence(xid, branch, self.name, handler, self._confirms)
         return Call(xid, branch, result, results or {}, fence)
 
-    def _define(self, handler: str, function: Function) -> Function:
+    def _define[Function: Callable[..., Any]](self, handler: str, function: Function) -> Function:
         if handler in self._handlers:
             raise ValueError(f"action {self.name!r} already has a {handler}")
         self._handlers[handler] = Handler(function)

@@ -1,7 +1,5 @@
 """Calls an action in the caller's thread or task, between Actions/Add and Actions/End."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import time

@@ -1,7 +1,5 @@
 """Verifies and runs one request of the coordinator for an action, whichever server has it."""
 
-from __future__ import annotations
-
 import hashlib
 import json
 import threading
@@ -210,7 +208,7 @@ def _is_new(signed: bytes) -> bool:
 def _parse(body: bytes) -> dict[str, Any]:
     try:
         fields = json.loads(body)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         fields = None
     if (
         isinstance(fields, dict)

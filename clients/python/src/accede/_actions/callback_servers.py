@@ -1,7 +1,5 @@
 """Serves the actions' callbacks as a WSGI or an ASGI application."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Any
 

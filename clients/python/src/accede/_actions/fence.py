@@ -1,7 +1,5 @@
 """The fence row, which makes each of an action's handlers take effect once, and in order."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from enum import IntEnum
 

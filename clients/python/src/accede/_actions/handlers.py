@@ -1,7 +1,5 @@
 """An action's run, confirm and cancel: what they get, and how they are run."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 from collections.abc import Callable, Coroutine, Mapping

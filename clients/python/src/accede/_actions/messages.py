@@ -1,7 +1,5 @@
 """The rows and statements for the outbox and the inbox, which the ORM integrations share."""
 
-from __future__ import annotations
-
 import json
 import uuid
 from collections.abc import Mapping

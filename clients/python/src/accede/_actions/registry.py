@@ -1,12 +1,10 @@
 """`Actions`: a service's actions, and the URL at which the coordinator calls them back."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable
 from dataclasses import dataclass
 from datetime import timedelta
-from typing import Any, ClassVar, Protocol, TypeVar, overload
+from typing import Any, ClassVar, Protocol, overload
 from urllib.parse import urlsplit
 
 from .._calls.headers import action_bases, action_names
@@ -18,9 +16,6 @@ from .handlers import Call
 from .remote_work import base_url, check_name
 from .verifier import Verifier
 
-_Input = TypeVar("_Input")
-_Result = TypeVar("_Result")
-
 
 @dataclass(frozen=True)
 class Endpoint:
@@ -30,9 +25,11 @@ class Endpoint:
 
 class _Definer(Protocol):
     @overload
-    def __call__(self, run: Callable[[Call, _Input], _Result], /) -> Action[_Input, _Result]: ...
+    def __call__[Input, Result](
+        self, run: Callable[[Call, Input], Result], /
+    ) -> Action[Input, Result]: ...
     @overload
-    def __call__(self, run: Callable[[Call], _Result], /) -> Action[None, _Result]: ...
+    def __call__[Result](self, run: Callable[[Call], Result], /) -> Action[None, Result]: ...
 
 
 class Actions:

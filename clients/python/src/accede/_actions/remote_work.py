@@ -1,7 +1,5 @@
 """What actions and sagas share: their limits, and their part in the caller's transaction."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from urllib.parse import urlsplit

@@ -1,7 +1,5 @@
 """`run_saga`: steps that the coordinator runs, even if the caller dies."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Coroutine, Iterable, Iterator, Sequence

@@ -1,7 +1,5 @@
 """Publishes and receives messages in SQLAlchemy's transactions."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Union

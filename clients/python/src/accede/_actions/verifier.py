@@ -1,7 +1,5 @@
 """Checks the coordinator's signatures, which follow the Standard Webhooks specification."""
 
-from __future__ import annotations
-
 import base64
 import hmac
 import json
@@ -96,7 +94,7 @@ class Verifier:
             key = found.get("ce-partitionkey")
             key = key and unquote(key, errors="strict")
             sent = json.loads(unquote(found.get("ce-accedeheaders", "{}"), errors="strict"))
-        except (ValueError, RecursionError):
+        except ValueError, RecursionError:
             raise VerificationError("a ce- header of the request is malformed") from None
         if not isinstance(sent, dict) or not all(isinstance(v, str) for v in sent.values()):
             raise VerificationError("the header ce-accedeheaders is not a JSON object of strings")
@@ -110,7 +108,7 @@ def _key(secret: str, number: int) -> bytes:
     try:
         encoded = secret.strip().removeprefix("whsec_")
         key = base64.b64decode(encoded + "=" * (-len(encoded) % 4), validate=True)
-    except (ValueError, TypeError, AttributeError):
+    except ValueError, TypeError, AttributeError:
         key = b""
     if len(key) < _MIN_SECRET_BYTES:
         raise ValueError(

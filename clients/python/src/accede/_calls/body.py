@@ -1,7 +1,5 @@
 """Holds back a body that is an iterator, as in WSGI and Django."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Iterator
 
 from .response import BufferedResponse, ResponseAbortedError
@@ -43,7 +41,7 @@ class BufferedBody:
     async def read_async(self, body: AsyncIterator[bytes]) -> bool:
         while not self._response.is_due:
             try:
-                self.add(await body.__anext__())
+                self.add(await anext(body))
             except StopAsyncIteration:
                 self._has_ended = True
                 return True

@@ -1,7 +1,5 @@
 """Reads and writes the HTTP headers that carry a transaction."""
 
-from __future__ import annotations
-
 import hashlib
 import re
 import secrets

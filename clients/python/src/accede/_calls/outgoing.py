@@ -1,7 +1,5 @@
 """What the clients share: a failed call makes its transaction roll back."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Container, Iterator, Mapping
 from contextlib import contextmanager
 from contextvars import ContextVar

@@ -4,8 +4,6 @@ It must prove that it belongs to the transaction. With `x-accede-call`, it also 
 coordinator's permit, so that it runs at most once.
 """
 
-from __future__ import annotations
-
 import asyncio
 import functools
 import os
@@ -126,7 +124,7 @@ def _release_if_repeatable(release: Callable[[], object], scope: Scope) -> None:
     # First, because looking at pending work notices its commits.
     if obstacle(scope) or (scope.may_have_written and not scope.is_safe_to_repeat):
         return
-    # Python 3.12 starts no thread once the process is exiting.
+    # A thread may fail to start, as in a subinterpreter.
     with suppress(Full, RuntimeError):
         _releases(os.getpid()).put_nowait(release)
 

@@ -1,7 +1,5 @@
 """What all servers share: whether a request under an XID may report success, and when."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 import time

@@ -1,22 +1,17 @@
 """The local transactions that the running task or thread has begun."""
 
-from __future__ import annotations
-
 import weakref
 from collections.abc import Callable
 from contextvars import ContextVar
-from typing import TypeVar
 
 from .scope import tick
-
-_Local = TypeVar("_Local")
 
 _begun: ContextVar[tuple[tuple[int, Callable[[], bool]], ...]] = ContextVar(
     "accede_local_transactions", default=()
 )
 
 
-def note_local_transaction(local: _Local, is_open: Callable[[_Local], bool]) -> None:
+def note_local_transaction[T](local: T, is_open: Callable[[T], bool]) -> None:
     # Weak, so that a session that is dropped still returns its connection at once.
     reference = weakref.ref(local)
 

@@ -1,7 +1,5 @@
 """Warnings that a process logs only once."""
 
-from __future__ import annotations
-
 import logging
 
 warned: dict[str, object] = {}

@@ -1,7 +1,5 @@
 """The transaction of the running task or thread."""
 
-from __future__ import annotations
-
 import functools
 import itertools
 import logging
@@ -9,7 +7,7 @@ from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterable, I
 from contextlib import contextmanager
 from contextvars import ContextVar
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any, Protocol, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Protocol, cast
 
 from .._errors import UsageError
 from .deferred import refuse_deferred
@@ -18,8 +16,6 @@ from .unmarked import may_have_lost_xid, note_xid
 if TYPE_CHECKING:
     from .work import Attempt, Work
 
-Function = TypeVar("Function", bound=Callable[..., Any])
-_Item = TypeVar("_Item")
 
 log = logging.getLogger("accede")
 
@@ -282,7 +278,7 @@ def safe_to_repeat() -> None:
         scope.is_safe_to_repeat = True
 
 
-def carry(function: Function) -> Function:
+def carry[Function: Callable[..., Any]](function: Function) -> Function:
     """Binds a synchronous function to the caller's transaction and lock, for another thread."""
     scope, lock, during = _current.get(), innermost_lock.get(), attempts.get()
 
@@ -319,7 +315,7 @@ class Resumable:
             self._scope = _current.get()
             _current.set(self._outer)
 
-    def iterate(self, items: Iterable[_Item]) -> Iterator[_Item]:
+    def iterate[Item](self, items: Iterable[Item]) -> Iterator[Item]:
         with self:
             iterator = iter(items)
         while True:
@@ -330,12 +326,12 @@ class Resumable:
                     return
             yield item
 
-    async def iterate_async(self, items: AsyncIterator[_Item]) -> AsyncGenerator[_Item, None]:
+    async def iterate_async[Item](self, items: AsyncIterator[Item]) -> AsyncGenerator[Item]:
         try:
             while True:
                 with self:
                     try:
-                        item = await items.__anext__()
+                        item = await anext(items)
                     except StopAsyncIteration:
                         return
                 yield item

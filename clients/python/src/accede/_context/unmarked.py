@@ -6,8 +6,6 @@ A worker of `multiprocessing` runs its parent's work, and may be older than the 
 So a parent that has workers also leaves a marker, an empty file, which they look for each time.
 """
 
-from __future__ import annotations
-
 import functools
 import hashlib
 import os

@@ -1,16 +1,12 @@
 """Ways to wait."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import Callable, Coroutine, Iterator
 from concurrent.futures import Future, wait
 from contextlib import suppress
 from datetime import timedelta
-from typing import Any, TypeVar
-
-_Result = TypeVar("_Result")
+from typing import Any
 
 _MAX_SECONDS = 24 * 60 * 60
 
@@ -37,7 +33,7 @@ def pauses(first: float, longest: float) -> Iterator[float]:
         first = min(2 * first, longest)
 
 
-def run_on(loop: asyncio.AbstractEventLoop, work: Coroutine[Any, Any, _Result]) -> _Result:
+def run_on[Result](loop: asyncio.AbstractEventLoop, work: Coroutine[Any, Any, Result]) -> Result:
     """Waits for a coroutine on another thread's event loop."""
     future = asyncio.run_coroutine_threadsafe(work, loop)
     while not wait([future], timeout=1).done and not future.cancelled():
@@ -46,12 +42,12 @@ def run_on(loop: asyncio.AbstractEventLoop, work: Coroutine[Any, Any, _Result]) 
     return future.result()
 
 
-def in_thread(call: Callable[[], _Result]) -> Future[_Result]:
+def in_thread[Result](call: Callable[[], Result]) -> Future[Result]:
     """Runs a call to its end, even if the task that waits for it is canceled.
 
     The loop's executor would not do: its threads may all be waiting for rows that this call frees.
     """
-    future: Future[_Result] = Future()
+    future: Future[Result] = Future()
     future.set_running_or_notify_cancel()
 
     def run() -> None:

@@ -1,7 +1,5 @@
 """Pending work: what must have ended before a scope can report success."""
 
-from __future__ import annotations
-
 import time
 
 from .._errors import UsageError

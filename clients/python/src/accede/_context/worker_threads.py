@@ -3,8 +3,6 @@
 FastAPI takes a thread for each dependency and handler, so an admitted request needs further ones.
 """
 
-from __future__ import annotations
-
 import importlib
 import sys
 from asyncio import AbstractEventLoop

@@ -1,14 +1,12 @@
 """Begins and ends transactions, with retries and failover."""
 
-from __future__ import annotations
-
 import functools
 import os
 import secrets
 import time
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
-from enum import Enum
+from enum import StrEnum
 from typing import Any, cast
 
 from .._context.scope import Scope, log
@@ -22,15 +20,12 @@ from .member import CallError, Member
 from .proofs import learn_key
 
 
-class Outcome(str, Enum):
+class Outcome(StrEnum):
     """What the coordinator has decided. Each member equals its text."""
 
     ACTIVE = "active"
     COMMITTED = "committed"
     ROLLED_BACK = "rolled back"
-
-    def __str__(self) -> str:
-        return self.value
 
 
 @dataclass(frozen=True)

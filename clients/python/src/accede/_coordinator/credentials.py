@@ -1,7 +1,5 @@
 """How a client verifies the coordinator and authenticates itself."""
 
-from __future__ import annotations
-
 import os
 import re
 import ssl

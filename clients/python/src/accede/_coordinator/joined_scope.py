@@ -1,7 +1,5 @@
 """The scope of `use_xid`, whose end says nothing about its transaction."""
 
-from __future__ import annotations
-
 from .._context.scope import Scope
 from .._errors import BeginError
 from .client import Outcome, default_coordinator, rolled_back

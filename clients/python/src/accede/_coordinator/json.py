@@ -1,7 +1,5 @@
 """JSON for inputs and results, which must come back as they were."""
 
-from __future__ import annotations
-
 import base64
 import json
 from typing import Any

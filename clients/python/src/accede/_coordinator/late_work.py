@@ -4,8 +4,6 @@ It waits for the transaction's decision. After a commit it runs as in `local`, a
 only read. A task that has outlived `use_xid` only asks for the decision; see `JoinedScope`.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 from concurrent.futures import Future, wait

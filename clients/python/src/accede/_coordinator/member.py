@@ -1,7 +1,5 @@
 """JSON calls to one member of the coordinator's cluster."""
 
-from __future__ import annotations
-
 import ipaddress
 import json
 import os

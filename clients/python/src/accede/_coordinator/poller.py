@@ -1,7 +1,5 @@
 """Asks for the outcomes that hooks and late work wait for, and runs those hooks."""
 
-from __future__ import annotations
-
 import atexit
 import heapq
 import math
@@ -194,7 +192,7 @@ class Poller:
         try:
             threading.Thread(target=self._run, name="accede-hooks", daemon=True).start()
         except RuntimeError:
-            # Python 3.12 starts no thread once the process is exiting.
+            # The process is exiting, or has reached its limit of threads.
             self._run()
 
     def _run(self) -> None:

@@ -1,7 +1,5 @@
 """What this process tells the coordinator about itself, for `accede status`."""
 
-from __future__ import annotations
-
 import os
 import socket
 import sys

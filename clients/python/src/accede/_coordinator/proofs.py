@@ -1,7 +1,5 @@
 """The proofs of XIDs: keyed hashes, which an outsider cannot guess as it can an XID."""
 
-from __future__ import annotations
-
 import base64
 import hmac
 import threading

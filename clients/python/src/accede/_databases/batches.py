@@ -1,7 +1,5 @@
 """Keeps `retry` from repeating a call that has failed after a part of it had committed."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 

@@ -1,7 +1,5 @@
 """Guards a connection to the database itself, where writes under an XID would be permanent."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from typing import Any

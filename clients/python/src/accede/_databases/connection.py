@@ -1,7 +1,5 @@
 """What the drivers' hooks share: a connection's `accede.xid`, and its local transaction."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 from collections.abc import Iterator
@@ -392,7 +390,7 @@ links: WeakKeyDictionary[Any, Link] = WeakKeyDictionary()
 
 def link_of(driver: object) -> Link | None:
     # Not `links.get`: the connections of other drivers may not allow a weak reference.
-    return links[driver] if driver in links else None  # noqa: SIM401
+    return links[driver] if driver in links else None
 
 
 def is_proxied(driver: object) -> bool:

@@ -1,7 +1,5 @@
 """Chooses the hook for a connection that an ORM has opened."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from .connection import Link, links

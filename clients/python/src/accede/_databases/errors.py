@@ -1,7 +1,5 @@
 """Reads the errors of all drivers, without importing any."""
 
-from __future__ import annotations
-
 MYSQL_PACKAGES = ("pymysql", "MySQLdb", "aiomysql", "asyncmy")
 # A deadlock, and MariaDB's serialization failure. Both roll the whole local transaction back.
 _MYSQL_CONFLICTS = (1213, 1020)

@@ -1,7 +1,5 @@
 """The databases that this process has hooked, of which a key's result needs one."""
 
-from __future__ import annotations
-
 import gc
 import threading
 import weakref

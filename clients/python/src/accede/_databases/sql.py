@@ -1,7 +1,5 @@
 """The package's own statements, on any of the supported drivers and ORMs."""
 
-from __future__ import annotations
-
 import importlib
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import AbstractAsyncContextManager, AbstractContextManager, contextmanager
@@ -95,7 +93,7 @@ def adapter(target: object) -> Adapter | None:
     packages = [base.__module__.partition(".")[0] for base in type(target).__mro__]
     for package in ["django"] if isinstance(target, str) else packages:
         if package in _ADAPTERS:
-            return cast(Adapter, importlib.import_module(_ADAPTERS[package], __package__))
+            return cast(Adapter, importlib.import_module(_ADAPTERS[package], __spec__.parent))
     return None
 
 

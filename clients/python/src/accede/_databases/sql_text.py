@@ -3,8 +3,6 @@
 MySQL's drivers do not know whether a transaction is open, and a direct connection has no proxy.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from enum import Enum, auto

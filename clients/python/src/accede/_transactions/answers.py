@@ -1,7 +1,5 @@
 """The table accede_answer, which keeps a key's result for longer than the coordinator does."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable
 from typing import Any

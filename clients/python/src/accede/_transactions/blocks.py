@@ -1,7 +1,5 @@
 """Blocks that change the scope without beginning a transaction: `local`, `job` and `use_xid`."""
 
-from __future__ import annotations
-
 import functools
 import inspect
 from collections.abc import Callable, Iterator
@@ -10,7 +8,7 @@ from typing import Any, cast, overload
 from weakref import WeakSet
 
 from .._context.deferred import is_generator_function, refuse_deferred
-from .._context.scope import OUTSIDE, Function, Scope, current_scope, entered
+from .._context.scope import OUTSIDE, Scope, current_scope, entered
 from .._context.work import check_conflict, refuse_abandoned_work
 from .._context.xid import parse_xid
 from .._coordinator.client import default_coordinator, rolled_back
@@ -23,8 +21,8 @@ local_functions: WeakSet[Callable[..., Any]] = WeakSet()
 @overload
 def local() -> Local: ...
 @overload
-def local(function: Function) -> Function: ...
-def local(function: Function | None = None) -> Local | Function:
+def local[Function: Callable[..., Any]](function: Function) -> Function: ...
+def local[Function: Callable[..., Any]](function: Function | None = None) -> Local | Function:
     """Marks writes that belong to no global transaction, for `with` or as a decorator.
 
     They wait for rows that an undecided transaction has changed. An enclosing global transaction
@@ -36,8 +34,8 @@ def local(function: Function | None = None) -> Local | Function:
 @overload
 def job() -> Job: ...
 @overload
-def job(function: Function) -> Function: ...
-def job(function: Function | None = None) -> Job | Function:
+def job[Function: Callable[..., Any]](function: Function) -> Function: ...
+def job[Function: Callable[..., Any]](function: Function | None = None) -> Job | Function:
     """Marks a scheduled job, a queue worker or a script, for `with` or as a decorator.
 
     Code that has no context runs as in `local`. Any other keeps its context, so a job that is
@@ -73,7 +71,7 @@ class Local(_Mark):
         """A saga's step arrives outside the transaction that waits for it, and names its XID."""
         self._step_of = Scope(step_of) if step_of else None
 
-    def __call__(self, function: Function) -> Function:
+    def __call__[Function: Callable[..., Any]](self, function: Function) -> Function:
         local_functions.add(decorated := decorate(function, Local, "accede.local"))
         return decorated
 
@@ -85,7 +83,7 @@ class Local(_Mark):
 class Job(_Mark):
     """Created by `job`."""
 
-    def __call__(self, function: Function) -> Function:
+    def __call__[Function: Callable[..., Any]](self, function: Function) -> Function:
         return decorate(function, Job, "accede.job")
 
     def _scope(self, outer: Scope) -> Scope | None:
@@ -93,7 +91,7 @@ class Job(_Mark):
         return Scope(is_local=True, is_implied=True) if has_no_context else None
 
 
-def as_job(function: Function) -> Function:
+def as_job[Function: Callable[..., Any]](function: Function) -> Function:
     """Like `job`, for a framework's function, whose result is not ours to check."""
 
     async def run_async(*args: Any, **kwargs: Any) -> Any:
@@ -139,7 +137,9 @@ def _joined(xid: str) -> Iterator[None]:
         raise rolled_back(xid, "REQUESTED", scope.rollback_reason)
 
 
-def decorate(function: Function, block: Callable[[], Any], name: str) -> Function:
+def decorate[Function: Callable[..., Any]](
+    function: Function, block: Callable[[], Any], name: str
+) -> Function:
     """Runs each call of a function, synchronous or not, in a new `block()`."""
     if is_generator_function(function):
         raise TypeError(

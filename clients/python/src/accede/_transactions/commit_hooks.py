@@ -1,7 +1,5 @@
 """`after_commit` and `after_rollback`."""
 
-from __future__ import annotations
-
 import threading
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator

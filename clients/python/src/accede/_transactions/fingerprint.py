@@ -1,7 +1,5 @@
 """A digest of a request, which tells a retry from another request with the same key."""
 
-from __future__ import annotations
-
 import dataclasses
 import hashlib
 import json

@@ -1,7 +1,5 @@
 """A named lock that is held, and the transactions that begin under it."""
 
-from __future__ import annotations
-
 import threading
 import time
 from typing import Any

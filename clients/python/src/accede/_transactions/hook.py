@@ -1,13 +1,11 @@
 """One function that waits for a transaction's outcome, and how it is run."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 from collections.abc import Awaitable, Callable, Iterable, Iterator
 from contextlib import contextmanager
 from contextvars import copy_context
-from typing import Any, TypeVar
+from typing import Any
 
 from .._context.deferred import is_generator_function
 from .._context.scope import log
@@ -15,8 +13,6 @@ from .._context.waiting import in_thread, run_on, running_loop
 from .._context.work import Attempt
 from .._coordinator.client import Outcome
 from .blocks import Local
-
-_Result = TypeVar("_Result")
 
 thread_cleanups: set[Callable[[], object]] = set()
 """Frameworks add what must be released after their code has run in one of the package's threads."""
@@ -34,10 +30,10 @@ def clean_up_thread() -> None:
             log.exception("cannot release a thread's resources with %r", cleanup)
 
 
-async def off_loop(function: Callable[[], _Result]) -> _Result:
+async def off_loop[Result](function: Callable[[], Result]) -> Result:
     """Runs the application's synchronous code in a thread, with the caller's context."""
 
-    def run() -> _Result:
+    def run() -> Result:
         try:
             return function()
         finally:

@@ -1,7 +1,5 @@
 """`transaction(key=…)`: a repeated request gets the first result."""
 
-from __future__ import annotations
-
 import asyncio
 import functools
 import hashlib
@@ -9,10 +7,10 @@ import inspect
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
-from typing import Any, Union, cast
+from typing import Any, cast
 from uuid import UUID
 
-from .._context.scope import Function, Scope, carry, current_scope
+from .._context.scope import Scope, carry, current_scope
 from .._context.waiting import in_thread
 from .._context.work import Work, ask, ask_async, check_conflict, obstacle, pending
 from .._coordinator.client import about, coordinator_of
@@ -25,7 +23,7 @@ from . import answers
 from .fingerprint import fingerprint
 from .results import Results
 
-Key = Union[str, int, UUID]
+Key = str | int | UUID
 ARGUMENTS: Any = object()
 """The default of `request`."""
 
@@ -52,7 +50,9 @@ class _DuplicateError(Exception):
         self.result = result
 
 
-def keyed(function: Function, options: KeyOptions, around: Callable[[Any], Any]) -> Function:
+def keyed[Function: Callable[..., Any]](
+    function: Function, options: KeyOptions, around: Callable[[Any], Any]
+) -> Function:
     """`around` gives a function its transaction, and its retries."""
     plain, is_async = around(function), inspect.iscoroutinefunction(function)
     signature, results = inspect.signature(function), Results(function)

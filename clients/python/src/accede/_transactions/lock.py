@@ -1,13 +1,13 @@
 """`lock`: the decorator and context manager."""
 
-from __future__ import annotations
-
 import asyncio
 import functools
 import threading
+from collections.abc import Callable
 from datetime import timedelta
+from typing import Any
 
-from .._context.scope import Function, current_scope, innermost_lock
+from .._context.scope import current_scope, innermost_lock
 from .._context.waiting import in_thread, seconds
 from .._coordinator.client import Coordinator
 from .._coordinator.late_work import ask_for_decision, ask_for_decision_async
@@ -56,7 +56,7 @@ class Lock:
         self._new = functools.partial(Lock, name, wait, term, shared, permits, coordinator)
         self._unused = threading.Lock()
 
-    def __call__(self, function: Function) -> Function:
+    def __call__[Function: Callable[..., Any]](self, function: Function) -> Function:
         return decorate(function, self._new, "accede.lock")
 
     def __enter__(self) -> HeldLock:
@@ -78,7 +78,7 @@ class Lock:
 
         try:
             await asyncio.wrap_future(taken)
-        except (asyncio.CancelledError, GeneratorExit):
+        except asyncio.CancelledError, GeneratorExit:
             in_thread(give_back)
             raise
         return self._enter()

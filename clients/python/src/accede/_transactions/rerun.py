@@ -1,14 +1,12 @@
 """`transaction(retries=…)`: repeats a whole global transaction after a conflict."""
 
-from __future__ import annotations
-
 import functools
 import inspect
 import random
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, cast
 
-from .._context.scope import Function, log
+from .._context.scope import log
 from .._context.waiting import pauses
 from .._context.work import could_block_undo, pending
 from .._coordinator.client import Outcome
@@ -23,7 +21,9 @@ _FIRST_PAUSE_SECONDS = 0.02
 _MAX_PAUSE_SECONDS = 1.0
 
 
-def rerunning(function: Function, new: Callable[[], Transaction], retries: int) -> Function:
+def rerunning[Function: Callable[..., Any]](
+    function: Function, new: Callable[[], Transaction], retries: int
+) -> Function:
     """Runs each call of a function in a `new` transaction, and in up to `retries` more."""
     # Refuses a generator now, and not at its first call.
     decorate(function, new, "accede.transaction")

@@ -1,7 +1,5 @@
 """A keyed function's result as JSON, from which a duplicate gets an equal one of the same type."""
 
-from __future__ import annotations
-
 import functools
 import importlib
 import inspect
@@ -82,4 +80,4 @@ def _is_alike(one: Any, other: Any) -> bool:
         return False
     if isinstance(one, dict):
         return all(_is_alike(one[key], other[key]) for key in one)
-    return not isinstance(one, (list, tuple)) or all(map(_is_alike, one, other))
+    return not isinstance(one, (list, tuple)) or all(map(_is_alike, one, other, strict=True))

@@ -1,7 +1,5 @@
 """`retry`: repeats a local transaction after a conflict."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import random
@@ -9,7 +7,7 @@ import sys
 import time
 from collections.abc import Awaitable, Callable, Coroutine, Iterator
 from contextlib import contextmanager
-from typing import Any, TypeVar, overload
+from typing import Any, overload
 
 from .._context.deferred import refuse_deferred
 from .._context.scope import attempts, current_scope, log
@@ -17,15 +15,13 @@ from .._context.waiting import pauses
 from .._context.work import Attempt, pending
 from .._databases.errors import is_conflict
 
-_Result = TypeVar("_Result")
-
 _SECONDS_WITHOUT_DEADLINE = 10
 
 
 @overload
-def retry(work: Callable[[], Awaitable[_Result]]) -> Coroutine[Any, Any, _Result]: ...
+def retry[Result](work: Callable[[], Awaitable[Result]]) -> Coroutine[Any, Any, Result]: ...
 @overload
-def retry(work: Callable[[], _Result]) -> _Result: ...
+def retry[Result](work: Callable[[], Result]) -> Result: ...
 def retry(work: Callable[[], Any]) -> Any:
     """Runs `work`, which begins and ends a local transaction, and again after a conflict.
 

@@ -1,7 +1,5 @@
 """Results of a transaction's function that stand for work which has yet to run."""
 
-from __future__ import annotations
-
 import asyncio
 import concurrent.futures
 from types import CoroutineType

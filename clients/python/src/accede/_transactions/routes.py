@@ -1,7 +1,5 @@
 """Keeps a handler of FastAPI or Flask from running outside the transaction that is meant for it."""
 
-from __future__ import annotations
-
 import functools
 import inspect
 import traceback

@@ -1,7 +1,5 @@
 """`transaction`: the decorator and context manager."""
 
-from __future__ import annotations
-
 import asyncio
 import functools
 import threading
@@ -11,7 +9,7 @@ from contextlib import ExitStack, suppress
 from datetime import timedelta
 from typing import Any
 
-from .._context.scope import Function, Hooks, Scope, carry, current_scope, entered
+from .._context.scope import Hooks, Scope, carry, current_scope, entered
 from .._context.waiting import in_thread, seconds
 from .._context.work import (
     InnerTransaction,
@@ -103,11 +101,11 @@ class Transaction:
         self._exits = ExitStack()
         self._undecided: set[Hooks] = set()
 
-    def __call__(self, function: Function) -> Function:
+    def __call__[Function: Callable[..., Any]](self, function: Function) -> Function:
         refuse_decorating_a_route(function)
         return keyed(function, self._key, self._around) if self._key else self._around(function)
 
-    def _around(self, function: Function) -> Function:
+    def _around[Function: Callable[..., Any]](self, function: Function) -> Function:
         settings = self._name, self._timeout, self._given_coordinator, self._undo_wait
         new = functools.partial(Transaction, *settings)
         if self._retries:

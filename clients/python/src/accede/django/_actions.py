@@ -1,7 +1,5 @@
 """Serves the actions' callbacks as a Django view."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Coroutine
 from typing import TYPE_CHECKING, Any
 
@@ -25,7 +23,7 @@ def view_of(actions: Actions) -> Callable[..., HttpResponse]:
         response = respond(actions, callback, async_to_sync(_result_of))
         return HttpResponse(response.body, status=response.status, headers=dict(response.headers))
 
-    # The signature is the authentication. This is what `login_not_required` sets, from Django 5.1.
+    # The signature is the authentication. This is what `login_not_required` sets.
     vars(view)["login_required"] = False
     for alias in connections:
         transaction.non_atomic_requests(using=alias)(view)

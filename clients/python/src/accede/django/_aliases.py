@@ -1,7 +1,5 @@
 """Which of Django's databases take part in global transactions."""
 
-from __future__ import annotations
-
 import functools
 from contextlib import closing
 

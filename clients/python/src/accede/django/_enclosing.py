@@ -1,7 +1,5 @@
 """Finds the local transactions that Django has bound to the caller's thread."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from django.db import connections

@@ -1,7 +1,5 @@
 """Publishes and receives messages in Django's transactions."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from uuid import UUID
 

@@ -1,7 +1,5 @@
 """Runs Django's requests in their callers' transactions."""
 
-from __future__ import annotations
-
 import copy
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator
 from contextlib import suppress

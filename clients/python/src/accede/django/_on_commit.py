@@ -1,7 +1,5 @@
 """Makes `transaction.on_commit` wait for the global commit."""
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Callable
 from typing import Any

@@ -1,7 +1,5 @@
 """Marks what Django runs outside the middleware as a `job`."""
 
-from __future__ import annotations
-
 import functools
 from contextlib import AbstractContextManager, nullcontext
 from typing import Any
@@ -24,9 +22,7 @@ def mark_own_work() -> None:
     # These are not part of a request's work, so they are ordinary even if it has an XID.
     for signal in (signals.request_started, signals.request_finished):
         for name in ("send", "asend"):
-            # `asend` came with Django 5.0.
-            if send := getattr(signal, name, None):
-                setattr(signal, name, as_job(send))
+            setattr(signal, name, as_job(getattr(signal, name)))
     handlers: Any = base
     handlers.log_response = as_job(handlers.log_response)
     _mark_ordinary_requests(handlers.BaseHandler)

@@ -1,7 +1,5 @@
 """Keeps `atomic()` from hiding that an error has rolled back its writes."""
 
-from __future__ import annotations
-
 import functools
 from typing import Any
 from weakref import WeakSet

@@ -1,7 +1,5 @@
 """Runs the package's own statements through Django, and keeps work out of the caller's atomic()."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from typing import Any

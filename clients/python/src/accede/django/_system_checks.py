@@ -1,7 +1,5 @@
 """What `manage.py check` reports."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 from django.conf import settings

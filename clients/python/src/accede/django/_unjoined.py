@@ -1,7 +1,5 @@
 """Refuses writes under an XID to a database that cannot join, since no rollback would undo them."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Hooks Django's connections in every process: servers, management commands and task workers."""
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Callable
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Runs Django's tests through a proxy of their own. Set TEST_RUNNER to this module's `Runner`."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
@@ -85,7 +83,7 @@ def environment() -> Iterator[Environment]:
         except UsageError as error:
             hint = f"If DATABASES names accede proxy, set {URL_VARIABLE} to the database itself."
             raise UsageError(f"{error}\n{hint}") from None
-        for connection, server in zip(joining, wanted):
+        for connection, server in zip(joining, wanted, strict=True):
             url = started.database_urls[servers.index(server)]
             ending.enter_context(_redirected(connection, url))
         with job():
@@ -128,6 +126,6 @@ def _redirected(connection: Any, url: str) -> Iterator[None]:
 
 def _disconnect(connection: Any) -> None:
     connection.close()
-    # Pools came with Django 5.1.
+    # Only PostgreSQL has pools.
     if hasattr(connection, "close_pool"):
         connection.close_pool()

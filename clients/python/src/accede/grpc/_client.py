@@ -1,7 +1,5 @@
 """Sends the current transaction with gRPC calls."""
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import Collection
 from contextlib import suppress

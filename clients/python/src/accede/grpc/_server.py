@@ -1,7 +1,5 @@
 """Runs gRPC calls in their callers' transactions."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 from collections.abc import AsyncIterator, Iterator

@@ -1,7 +1,5 @@
 """Holds back a call's status until its verdict is known, and confirms its XID."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from typing import Any, NamedTuple, NoReturn
 

@@ -1,7 +1,5 @@
 """Serves the process's actions on a loopback port, since an in-process test client has none."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable, Coroutine
 from socketserver import ThreadingMixIn

@@ -1,7 +1,5 @@
 """The process `accede dev`."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

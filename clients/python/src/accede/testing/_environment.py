@@ -1,7 +1,5 @@
 """`Environment`: `accede dev`, with this process pointed at it."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import secrets

@@ -3,8 +3,6 @@
 Their cursors all send through the connection's `query`, so a subclass sees every statement.
 """
 
-from __future__ import annotations
-
 import functools
 import importlib
 from collections.abc import Callable, Coroutine

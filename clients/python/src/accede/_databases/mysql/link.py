@@ -3,8 +3,6 @@
 The coroutines here serve all drivers. With a synchronous one they never suspend.
 """
 
-from __future__ import annotations
-
 import inspect
 import threading
 import weakref

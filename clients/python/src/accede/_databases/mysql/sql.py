@@ -1,7 +1,5 @@
 """Runs the package's own statements through the drivers for MySQL."""
 
-from __future__ import annotations
-
 import importlib
 from typing import Any
 

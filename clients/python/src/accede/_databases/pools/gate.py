@@ -1,7 +1,5 @@
 """The pool gate, which keeps the waiters for a lock from taking the connections of its holder."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import socket

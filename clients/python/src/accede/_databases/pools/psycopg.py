@@ -1,7 +1,5 @@
 """Puts the pool gate before a pool of psycopg_pool, which Django uses too."""
 
-from __future__ import annotations
-
 import inspect
 import threading
 from typing import Any

@@ -3,8 +3,6 @@
 clients/testing/gate-events.txt lists the rules, with the events that every package replays.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 from concurrent.futures import Future

@@ -1,7 +1,5 @@
 """Puts the pool gate before a pool of SQLAlchemy."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from sqlalchemy.util import await_only

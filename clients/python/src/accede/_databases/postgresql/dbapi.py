@@ -1,7 +1,5 @@
 """Hooks the cursors of psycopg2 and pg8000."""
 
-from __future__ import annotations
-
 import functools
 import importlib
 import weakref

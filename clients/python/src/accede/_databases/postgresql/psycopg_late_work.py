@@ -3,8 +3,6 @@
 The connection's own hook runs under its lock, where a wait would stop all others that share it.
 """
 
-from __future__ import annotations
-
 import functools
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager

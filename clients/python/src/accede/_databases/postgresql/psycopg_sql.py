@@ -1,7 +1,5 @@
 """Runs the package's own statements through psycopg 3."""
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager, contextmanager

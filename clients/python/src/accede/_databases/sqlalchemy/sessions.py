@@ -1,7 +1,5 @@
 """Notices a session's changes that have not reached the database yet."""
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Iterable
 from typing import Any

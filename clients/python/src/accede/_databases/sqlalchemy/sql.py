@@ -1,7 +1,5 @@
 """Runs the package's own statements through SQLAlchemy."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager, contextmanager
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Refuses writes under an XID to a database that cannot join, since no rollback would undo them."""
 
-from __future__ import annotations
-
 from sqlalchemy import Connection, Engine, event
 from sqlalchemy.exc import NotSupportedError
 from sqlalchemy.util import await_only
