@@ -149,7 +149,7 @@ func (c *Client) post(ctx context.Context, address, method string, body []byte, 
 		request.Header.Set("Authorization", "Bearer "+token)
 	}
 	response, err := c.transport.RoundTrip(request)
-	if network := (*net.OpError)(nil); errors.As(err, &network) && network.Op == "dial" {
+	if network, ok := errors.AsType[*net.OpError](err); ok && network.Op == "dial" {
 		err = ignored{err}
 	}
 	if err != nil {

@@ -129,7 +129,7 @@ func (c Config) tls() (*tls.Config, error) {
 // belongs.
 func readFile(what, path string) ([]byte, error) {
 	content, err := os.ReadFile(path)
-	if pathErr := (*fs.PathError)(nil); errors.As(err, &pathErr) {
+	if pathErr, ok := errors.AsType[*fs.PathError](err); ok {
 		err = pathErr.Err
 	}
 	if err != nil {

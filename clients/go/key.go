@@ -7,6 +7,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"uuid"
 
 	"accede/internal/database"
 	"accede/internal/exactjson"
@@ -112,7 +113,7 @@ func (o keyOptions) resolve(name string) (*key, error) {
 		id = env.KeySalt + id
 	}
 	digest, content := sha256.Sum256([]byte(id)), sha256.Sum256(request)
-	return &key{o, name, formatUUID([16]byte(digest[:])), binary.BigEndian.Uint64(content[:])}, nil
+	return &key{o, name, uuid.UUID(digest[:]).String(), binary.BigEndian.Uint64(content[:])}, nil
 }
 
 // join runs work in the transaction of ctx. That may have a key of its own, so only the database has this one.

@@ -3,7 +3,6 @@ package accede
 import (
 	"cmp"
 	"context"
-	"crypto/rand"
 	"database/sql"
 	"errors"
 	"fmt"
@@ -12,6 +11,7 @@ import (
 	"net/http"
 	"strings"
 	"unicode/utf8"
+	"uuid"
 
 	"accede/internal/exactjson"
 )
@@ -66,7 +66,7 @@ func Publish(ctx context.Context, tx Tx, dialect Dialect, message Message) (stri
 	if dialect == MySQL {
 		values = "(?, ?, ?, ?, ?)"
 	}
-	id := newUUID()
+	id := uuid.NewV4().String()
 	insert := "INSERT INTO accede_outbox (message_id, topic, ordering_key, headers, body) VALUES " + values
 	_, err = tx.ExecContext(unlessFinished(ctx), insert, id, message.Topic, orNull(message.Key), orNull(headers), body)
 	if err != nil {
@@ -190,16 +190,4 @@ func orNull(text string) any {
 		return nil
 	}
 	return text
-}
-
-// newUUID returns a random UUID of version 4.
-func newUUID() string {
-	var b [16]byte
-	rand.Read(b[:])
-	b[6], b[8] = b[6]&0x0f|0x40, b[8]&0x3f|0x80
-	return formatUUID(b)
-}
-
-func formatUUID(b [16]byte) string {
-	return fmt.Sprintf("%x-%x-%x-%x-%x", b[:4], b[4:6], b[6:8], b[8:10], b[10:])
 }

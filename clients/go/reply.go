@@ -108,8 +108,7 @@ type rejection struct {
 
 // refusalOf returns the code with which the coordinator has rejected a request, or "".
 func refusalOf(err error) string {
-	var rejected rejection
-	errors.As(err, &rejected)
+	rejected, _ := errors.AsType[rejection](err)
 	return rejected.refusal
 }
 

@@ -46,8 +46,7 @@ func (t traced) end(err error) {
 
 // explain changes the server's error in place, because a tracer cannot replace it.
 func (t traced) explain(err error) {
-	var original *pgconn.PgError
-	if errors.As(err, &original) {
+	if original, ok := errors.AsType[*pgconn.PgError](err); ok {
 		if better := t.statement.Explain(original); better != error(original) {
 			original.Code, original.Message = session.SQLState(better), better.Error()
 		}

@@ -120,7 +120,7 @@ func TestFenceLetsEachHandlerWorkOnce(t *testing.T) {
 			"run:true run:false compensate:fails compensate:true compensate:false",
 		} {
 			calls := callsOf(t, strings.Contains(story, "confirm"))
-			for _, event := range strings.Fields(story) {
+			for event := range strings.FieldsSeq(story) {
 				direction, want, _ := strings.Cut(event, ":")
 				var got string
 				err := fence(accede.Local(t.Context()), calls[direction], func(isDue bool) error {

@@ -81,8 +81,8 @@ func postBook(w http.ResponseWriter, r *http.Request) {
 		http.Error(w, "send a guest, a room and euros as JSON", http.StatusBadRequest)
 		return
 	}
-	var unknown *accede.OutcomeUnknownError
-	if err := book(r.Context(), b); errors.As(err, &unknown) {
+	err := book(r.Context(), b)
+	if _, isUnknown := errors.AsType[*accede.OutcomeUnknownError](err); isUnknown {
 		http.Error(w, err.Error(), http.StatusInternalServerError)
 	} else if err != nil {
 		http.Error(w, "nothing is booked: "+err.Error(), http.StatusConflict)
