@@ -237,6 +237,14 @@ func TestSqlxAndTheFeaturesOfTheDriverWork(t *testing.T) {
 	equal(t, results.Next() && !results.Next() && results.NextResultSet(), true)
 }
 
+func TestPgxScansIntoASliceThroughDatabaseSQL(t *testing.T) {
+	for _, db := range []*sql.DB{openWrapped(t, "pgx"), accedepgx.OpenDB(openPool(t, poolConfig(1)))} {
+		var names []string
+		check(t, db.QueryRow("SELECT ARRAY['a', 'b']").Scan(&names))
+		equal(t, strings.Join(names, " "), "a b")
+	}
+}
+
 // strangeDriver answers like a database that is neither PostgreSQL nor MySQL.
 type strangeDriver struct{ pq.Driver }
 

@@ -91,7 +91,7 @@ func (c *Conn) query(ctx context.Context, text string, send func(context.Context
 		return nil, statement.End(err)
 	}
 	statement.MayBeRead()
-	return &rows{Rows: inner, statement: statement}, nil
+	return wrapRows(inner, statement), nil
 }
 
 func (c *Conn) ExecContext(ctx context.Context, query string, args []driver.NamedValue) (driver.Result, error) {

@@ -18,10 +18,33 @@ type rows struct {
 	isRead    bool
 }
 
-func (r *rows) Next(values []driver.Value) error {
-	err := r.Rows.Next(values)
+// scanningRows lets the driver scan into a destination itself, as pgx does for a slice. It is a type of its own,
+// because database/sql never calls Next on rows that have these methods.
+type scanningRows struct {
+	*rows
+	scanner driver.RowsColumnScanner
+}
+
+func wrapRows(inner driver.Rows, statement *session.Statement) driver.Rows {
+	wrapped := &rows{Rows: inner, statement: statement}
+	if scanner, ok := inner.(driver.RowsColumnScanner); ok {
+		return scanningRows{wrapped, scanner}
+	}
+	return wrapped
+}
+
+func (r scanningRows) NextRow() error { return r.noteNext(r.scanner.NextRow()) }
+
+func (r scanningRows) ScanColumn(scan driver.ScanContext, index int, into any) error {
+	return r.scanner.ScanColumn(scan, index, into)
+}
+
+func (r *rows) Next(values []driver.Value) error { return r.noteNext(r.Rows.Next(values)) }
+
+// noteNext takes the result of moving to the next row.
+func (r *rows) noteNext(err error) error {
 	// A write without RETURNING has no columns, and does not say how many rows it has changed.
-	if err == io.EOF && !r.isRead && len(values) > 0 {
+	if err == io.EOF && !r.isRead && len(r.Columns()) > 0 {
 		r.statement.HasNoRows()
 	}
 	r.isRead = true
