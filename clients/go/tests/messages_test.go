@@ -333,7 +333,7 @@ func TestPublishRefusesBadMessagesAndTransactions(t *testing.T) {
 	}
 	largest := accede.Message{Topic: wide(128), Key: wide(1024), Headers: map[string]string{"h": wide(16376)}, Body: wide(65536)}
 	must(accede.Publish(ctx, tx, accede.PostgreSQL, largest))
-	for _, body := range []any{nil, struct{}{}, []any{time.Now(), "\ufffd", []byte{0xff}}, struct {
+	for _, body := range []any{nil, struct{}{}, streamed{cents: 7}, appended{"a"}, []any{time.Now(), "\ufffd", []byte{0xff}}, struct {
 		ID    int
 		Cause error `json:"-"`
 		cache string

@@ -3,6 +3,8 @@ package tests
 import (
 	"context"
 	"encoding/json"
+	"encoding/json/jsontext"
+	jsonv2 "encoding/json/v2"
 	"fmt"
 	"math"
 	"math/big"
@@ -67,6 +69,24 @@ type hidden struct {
 // Equal must not hide the loss of cents.
 func (h hidden) Equal(other hidden) bool { return h.ID == other.ID }
 
+// streamed has only the methods of encoding/json/v2, which encoding/json calls too.
+type streamed struct {
+	cents int
+	cache string
+}
+
+func (s streamed) MarshalJSONTo(to *jsontext.Encoder) error { return jsonv2.MarshalEncode(to, s.cents) }
+
+func (s *streamed) UnmarshalJSONFrom(from *jsontext.Decoder) error {
+	return jsonv2.UnmarshalDecode(from, &s.cents)
+}
+
+func (s streamed) Equal(other streamed) bool { return s.cents == other.cents }
+
+type appended struct{ text string }
+
+func (a appended) AppendText(to []byte) ([]byte, error) { return append(to, a.text...), nil }
+
 func TestValuesReachAllHandlersUnchanged(t *testing.T) {
 	survives(t, struct{}{})
 	survives(t, (*int)(nil))
@@ -76,6 +96,7 @@ func TestValuesReachAllHandlersUnchanged(t *testing.T) {
 	survives(t, [2]uint64{math.MaxUint64, 1<<53 + 1})
 	survives(t, map[string]any{"a": 0.5, "b": []any{nil, "c"}})
 	survives(t, hidden{ID: "a"})
+	survives(t, streamed{cents: 7, cache: "0.07"})
 	survives(t, struct {
 		At    time.Time
 		Host  netip.Addr

@@ -4,8 +4,10 @@ import (
 	"cmp"
 	"encoding"
 	"encoding/json"
+	jsonv2 "encoding/json/v2"
 	"fmt"
 	"reflect"
+	"slices"
 	"unicode/utf8"
 )
 
@@ -106,7 +108,7 @@ func askEqual(original, decoded reflect.Value) (isEqual, isKnown bool) {
 		}
 	}
 	// The Equal of a type without an encoding of its own may compare no more than an id.
-	if !original.Type().Implements(marshaler) && !original.Type().Implements(textMarshaler) {
+	if !hasOwnEncoding(original.Type()) {
 		return false, false
 	}
 	for name, same := range map[string]any{"Equal": true, "Cmp": 0} {
@@ -118,10 +120,13 @@ func askEqual(original, decoded reflect.Value) (isEqual, isKnown bool) {
 	return false, false
 }
 
-var (
-	marshaler     = reflect.TypeFor[json.Marshaler]()
-	textMarshaler = reflect.TypeFor[encoding.TextMarshaler]()
-)
+// The interfaces through which encoding/json lets a type encode itself.
+var marshalers = []reflect.Type{
+	reflect.TypeFor[jsonv2.MarshalerTo](), reflect.TypeFor[json.Marshaler](),
+	reflect.TypeFor[encoding.TextAppender](), reflect.TypeFor[encoding.TextMarshaler](),
+}
+
+func hasOwnEncoding(kind reflect.Type) bool { return slices.ContainsFunc(marshalers, kind.Implements) }
 
 func unless(isEqual bool, path, problem string) error {
 	if isEqual {

@@ -64,5 +64,5 @@ func encodesItself(value reflect.Value) bool {
 	if value.CanAddr() && kind.Kind() != reflect.Pointer {
 		kind = reflect.PointerTo(kind)
 	}
-	return kind.Implements(marshaler) || kind.Implements(textMarshaler)
+	return hasOwnEncoding(kind)
 }
