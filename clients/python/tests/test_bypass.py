@@ -144,6 +144,19 @@ def test_plain_selects_run_where_no_guard_can(guarded):
         connection.cursor().execute("SELECT 1; SELECT 2")
 
 
+def test_sql_that_is_nested_in_a_template_string_is_checked(guarded):
+    value, script = "; END; --", t"; END; SELECT add_visit()"
+    with connect(HELD_DIRECT_URL, autocommit=True) as connection:
+        with under_xid():
+            assert connection.execute(t"SELECT {value}").fetchone() == (value,)
+        with under_xid(), refused(psycopg.NotSupportedError):
+            connection.execute(t"SELECT 1 {script:q}")
+        call = psycopg.sql.SQL("add_visit()")
+        with under_xid(), refused(psycopg.NotSupportedError), connection.pipeline():
+            connection.execute(t"SELECT {call:q}")
+    assert count("refused") == 0
+
+
 def count(kind, url=HELD_DIRECT_URL):
     return direct(f"{READ} WHERE kind = %s", kind, url=url)[0][0]
 

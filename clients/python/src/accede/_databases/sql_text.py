@@ -6,6 +6,7 @@ MySQL's drivers do not know whether a transaction is open, and a direct connecti
 import re
 from collections.abc import Iterable
 from enum import Enum, auto
+from string.templatelib import Interpolation
 from typing import Any
 
 # Executable comments stay, so a statement that begins with one counts as a write.
@@ -160,6 +161,9 @@ def _outline(statement: Any) -> str:
         return statement
     if isinstance(statement, (bytes, bytearray)):
         return statement.decode("latin-1")
+    if isinstance(statement, Interpolation):
+        # In a template string, psycopg inserts SQL only for this format.
+        return _outline(statement.value) if statement.format_spec == "q" else "?"
     if isinstance(statement, Iterable) and not hasattr(statement, "read"):
         return "".join(map(_outline, statement))
     # By name, because psycopg and psycopg2 each have such a class, and both are optional.
