@@ -52,6 +52,16 @@ def test_input_or_result_that_does_not_survive_json_rolls_back(value):
         assert recorder.handlers == handlers
 
 
+def test_handler_may_have_annotations_that_only_a_type_checker_resolves():
+    def run(call: accede.Call, value: OnlyForTypeCheckers) -> int:  # noqa: F821
+        return value + 1
+
+    action = actions.action(unique())(run)
+    action.cancel(run)
+    with accede.transaction("test"):
+        assert action(1) == 2
+
+
 def test_call_outside_a_transaction_runs_nothing():
     recorder = Recorder()
     with accede.transaction("test"):

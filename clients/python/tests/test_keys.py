@@ -239,6 +239,19 @@ def returning(annotation, result, **options):
     return accede.transaction("keyed", request="same", **options)(function)
 
 
+def test_annotations_may_name_what_is_defined_later_or_never(engine):
+    @accede.transaction("keyed", key=lambda key: key, database=engine)
+    def function(key: OnlyForTypeCheckers) -> list[Later]:  # noqa: F821
+        return [Later(uuid4())]
+
+    @dataclass
+    class Later:
+        id: UUID
+
+    key = unique()
+    assert function(key) == function(key)
+
+
 @pytest.mark.parametrize("is_forgotten", [False, True])
 def test_duplicate_gets_a_result_of_the_annotated_type(engine, forgetful, is_forgotten):
     receipt = Receipt(orderId=uuid4(), lines=[Line(Decimal("19.90"))])

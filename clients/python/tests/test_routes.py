@@ -41,6 +41,16 @@ def test_a_transaction_above_a_route_is_refused(kind, decorator):
             pass
 
 
+def test_a_transaction_above_a_route_with_type_parameters_is_refused():
+    app = FastAPI()
+    with pytest.raises(TypeError, match="above the route of order"):
+
+        @accede.transaction("order")
+        @app.post("/orders")
+        def order[T]():
+            pass
+
+
 def test_a_transaction_above_a_websocket_is_refused():
     app = FastAPI()
     with pytest.raises(TypeError, match="above the route of chat"):

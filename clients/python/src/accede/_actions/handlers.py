@@ -9,6 +9,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from .._context.deferred import is_generator_function, refuse_deferred
+from .._context.signatures import signature_of
 from .._context.waiting import in_thread, running_loop
 from .._databases.sql import Sql, adapter
 from .._errors import UsageError
@@ -126,7 +127,7 @@ def on_new_loop(work: Coroutine[Any, Any, Any]) -> Any:
 
 def _accepts(function: Callable[..., Any], count: int) -> bool:
     try:
-        inspect.signature(function).bind(*range(count))
+        signature_of(function).bind(*range(count))
     except TypeError:
         return False
     return True

@@ -11,6 +11,7 @@ from typing import Any, cast
 from uuid import UUID
 
 from .._context.scope import Scope, carry, current_scope
+from .._context.signatures import signature_of
 from .._context.waiting import in_thread
 from .._context.work import Work, ask, ask_async, check_conflict, obstacle, pending
 from .._coordinator.client import about, coordinator_of
@@ -55,7 +56,7 @@ def keyed[Function: Callable[..., Any]](
 ) -> Function:
     """`around` gives a function its transaction, and its retries."""
     plain, is_async = around(function), inspect.iscoroutinefunction(function)
-    signature, results = inspect.signature(function), Results(function)
+    signature, results = signature_of(function), Results(function)
 
     def prepare(args: Any, kwargs: Any) -> _Request | None:
         key = options.key(*args, **kwargs) if callable(options.key) else options.key

@@ -8,6 +8,7 @@ from collections.abc import Callable
 from types import SimpleNamespace
 from typing import Any, get_type_hints
 
+from .._context.signatures import signature_of
 from .._coordinator.json import NotJsonError, encode
 from .._errors import describe
 
@@ -60,7 +61,7 @@ class Results:
     @functools.cached_property
     def _adapter(self) -> Any:
         """Late, because the annotation may name a class that is defined after the function."""
-        annotation = inspect.signature(self._function).return_annotation
+        annotation = signature_of(self._function).return_annotation
         if annotation is inspect.Signature.empty:
             raise TypeError("the function has no return annotation")
         # Without the parameters, whose types may be imported only for a type checker.

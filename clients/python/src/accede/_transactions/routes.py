@@ -6,7 +6,7 @@ import traceback
 import weakref
 from collections.abc import AsyncIterator, Callable
 from contextlib import AbstractContextManager, ExitStack, asynccontextmanager, suppress
-from types import FunctionType
+from types import CodeType, FunctionType
 from typing import Any
 
 from .._context.scope import Resumable, entered, inherited_scope
@@ -30,10 +30,19 @@ def refuse_decorating_a_route(function: Any) -> None:
 def _is_being_defined(function: FunctionType) -> bool:
     """A `def` binds its name only after its last decorator."""
     for frame, _ in traceback.walk_stack(inspect.currentframe()):
-        if any(it is function.__code__ for it in frame.f_code.co_consts):
+        if _defines(frame.f_code, function.__code__):
             bound = frame.f_locals.get(function.__name__)
             return bound is None or inspect.unwrap(bound) is not function
     return False
+
+
+def _defines(outer: CodeType, function: CodeType) -> bool:
+    """A `def` with type parameters is nested in code of its own, which evaluates them."""
+    return any(
+        it is function or (it.co_name.startswith("<generic parameters") and _defines(it, function))
+        for it in outer.co_consts
+        if isinstance(it, CodeType)
+    )
 
 
 def _note_handler(function: Any) -> None:
