@@ -53,6 +53,18 @@ def test_a_worker_of_billiard_inherits_no_mark():
     run_script("billiard_pool.py")
 
 
+def test_a_pools_thread_keeps_no_scope_where_threads_inherit_the_context():
+    run_script("threads.py", PYTHON_THREAD_INHERIT_CONTEXT="1")
+
+
+def test_a_subinterpreter_needs_a_mark_or_an_xid():
+    run_script("interpreters.py")
+
+
+def test_other_libraries_are_hooked_when_all_imports_are_lazy():
+    run_script("lazy_imports.py", PYTHON_LAZY_IMPORTS="all")
+
+
 def test_a_command_of_flask_needs_no_mark_after_a_transaction():
     run_script("flask_commands.py")
 

@@ -5,7 +5,8 @@ The integrations are submodules: `django`, `sqlalchemy`, `psycopg` and `asyncpg`
 `testing` and `django.testing` run a service's tests.
 """
 
-from . import _runners  # noqa: F401
+from importlib import import_module as _import_module
+
 from ._actions.action import Action
 from ._actions.handlers import Call
 from ._actions.registry import Actions
@@ -13,6 +14,7 @@ from ._actions.saga import Step, run_saga, run_saga_async
 from ._actions.verifier import Message, Verifier
 from ._calls.headers import outgoing_headers
 from ._context.scope import carry, current_xid, roll_back_only, safe_to_repeat
+from ._context.threads import isolate_new_threads as _isolate_new_threads
 from ._coordinator.client import Coordinator, Outcome, outcome
 from ._errors import (
     AccedeError,
@@ -88,3 +90,7 @@ __all__ = [
 ]
 
 _register_former_modules()
+_isolate_new_threads()
+# These hook other libraries. With `-X lazy_imports=all`, a statement would not run them in time.
+_import_module("._runners", __name__)
+_import_module("._transactions.routes", __name__)

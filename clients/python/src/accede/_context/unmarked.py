@@ -4,6 +4,7 @@ It cannot have in a process that has never had one, so there it runs as in `loca
 
 A worker of `multiprocessing` runs its parent's work, and may be older than the parent's first XID.
 So a parent that has workers also leaves a marker, an empty file, which they look for each time.
+A subinterpreter, as in `InterpreterPoolExecutor`, counts as having had an XID from its start.
 """
 
 import functools
@@ -14,6 +15,7 @@ import tempfile
 import threading
 import weakref
 from collections.abc import Callable
+from concurrent import interpreters
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
@@ -27,6 +29,10 @@ _reasons: set[object] = set()
 # Reentrant, because the garbage collector may end a request.
 _changing = threading.RLock()
 _has_started_workers = _is_serving = False
+
+# Not one that a server such as mod_wsgi has created, which is nobody's worker.
+if interpreters.get_current().whence == "_interpreters module":
+    _reasons.add(_HAS_HAD_XID)
 
 
 def may_have_lost_xid() -> bool:

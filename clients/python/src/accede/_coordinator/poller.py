@@ -192,7 +192,7 @@ class Poller:
         try:
             threading.Thread(target=self._run, name="accede-hooks", daemon=True).start()
         except RuntimeError:
-            # The process is exiting, or has reached its limit of threads.
+            # The process may have reached its limit of threads.
             self._run()
 
     def _run(self) -> None:
