@@ -81,6 +81,7 @@ def test_beat_keeps_its_schedule_in_the_database(schema):
         until(lambda: rows(schema, query, prefix))
 
 
+@pytest.mark.filterwarnings("error::celery.exceptions.DuplicateTaskNameWarning")
 def test_a_task_joins_its_callers_transaction_even_if_it_is_marked_for_its_worker():
     def write(name):
         with connect() as connection:

@@ -124,11 +124,13 @@ def _hook_celery_decorator(module: Any) -> None:
     If it stepped out of a caller's transaction, the task's writes would survive a rollback.
     """
     plain_task = module.Celery._task_from_fun
+    # Celery may register a task twice, and warns if it gets another function the second time.
+    job_of = functools.cache(lambda fun: job(fun.__wrapped__))
 
     @functools.wraps(plain_task)
     def task_from_fun(app: Any, fun: Any, *args: Any, **kwargs: Any) -> Any:
         if inspect.isfunction(fun) and fun in local_functions:
-            fun = job(vars(fun)["__wrapped__"])
+            fun = job_of(fun)
         return plain_task(app, fun, *args, **kwargs)
 
     module.Celery._task_from_fun = task_from_fun
