@@ -1,4 +1,4 @@
-import asyncio
+import inspect
 import random
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
@@ -174,7 +174,7 @@ class Reservation:
         async def handle_async(call):
             await fenced(call, statement)
 
-        is_async = asyncio.iscoroutinefunction(fenced)
+        is_async = inspect.iscoroutinefunction(fenced)
         return handle_async if is_async else lambda call: fenced(call, statement)
 
 
