@@ -13,7 +13,7 @@ import (
 	"accede/accedegrpc"
 	"accede/accedepgx"
 
-	"github.com/labstack/echo/v4"
+	"github.com/labstack/echo/v5"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	pb "google.golang.org/grpc/interop/grpc_testing"
@@ -57,17 +57,18 @@ func TestFailureAfterAWriteRollsBackBeneathARetryingTransport(t *testing.T) {
 	pool, rows := openPool(t, poolConfig(1)), newCustomers(t)
 	write := func(ctx context.Context) error { return errorOf(pool.Exec(ctx, insert, rows.email(rand.Text()))) }
 	for how, fail := range map[string]echo.HandlerFunc{
-		"responded with 503": func(c echo.Context) error { return c.NoContent(http.StatusServiceUnavailable) },
-		"responded with 429": func(c echo.Context) error { return c.NoContent(http.StatusTooManyRequests) },
-		"responded with 500": func(echo.Context) error { return errSoldOut }, // written after the middleware has returned
-		"panicked":           func(echo.Context) error { panic(errSoldOut) },
-		"aborted":            func(c echo.Context) error { c.String(http.StatusOK, overTheLimit); panic(http.ErrAbortHandler) },
+		"responded with 503": func(c *echo.Context) error { return c.NoContent(http.StatusServiceUnavailable) },
+		"responded with 502": func(c *echo.Context) error { return c.JSON(http.StatusBadGateway, "down") },
+		"responded with 429": func(c *echo.Context) error { return c.NoContent(http.StatusTooManyRequests) },
+		"responded with 500": func(*echo.Context) error { return errSoldOut }, // written after the middleware has returned
+		"panicked":           func(*echo.Context) error { panic(errSoldOut) },
+		"aborted":            func(c *echo.Context) error { c.String(http.StatusOK, overTheLimit); panic(http.ErrAbortHandler) },
 	} {
 		t.Run(how, func(t *testing.T) {
 			run := func(client *accede.Client, work func(context.Context) error) error {
 				routes := echo.New()
 				routes.Use(echo.WrapMiddleware(accede.Middleware{Client: client}.Handler))
-				routes.POST("/take", func(c echo.Context) error {
+				routes.POST("/take", func(c *echo.Context) error {
 					work(c.Request().Context())
 					return fail(c)
 				})
@@ -120,6 +121,32 @@ func TestResponseSaysWhetherItsRequestHasWritten(t *testing.T) {
 			})
 			if written := got.Header.Values("x-accede-written"); fmt.Sprint(written) != "["+want+"]" {
 				t.Errorf("%s, %s: got %v", c.driver, script, written)
+			}
+		}
+	}
+}
+
+// database/sql reads the rows of pgx with NextRow, and those of lib/pq with Next.
+func TestResponseSaysWhetherAQueryHasWritten(t *testing.T) {
+	for _, driver := range []string{"pgx", "postgres"} {
+		db := openWrapped(t, driver)
+		for query, want := range map[string]string{
+			"INSERT INTO note DEFAULT VALUES": "1", "INSERT INTO note DEFAULT VALUES RETURNING id": "1",
+			"DELETE FROM note WHERE id = 0 RETURNING id": "0",
+		} {
+			url := startServer(t, accede.Handler(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
+				rows := must(db.QueryContext(r.Context(), query))
+				for rows.Next() {
+				}
+				check(t, rows.Err())
+			})))
+			var got answer
+			rollBack(t, func(ctx context.Context) (err error) {
+				got, err = post(ctx, strictClient, url)
+				return err
+			})
+			if written := got.Header.Get("x-accede-written"); written != want {
+				t.Errorf("%s, %s: got %q", driver, query, written)
 			}
 		}
 	}

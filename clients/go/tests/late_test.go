@@ -14,7 +14,7 @@ import (
 	"accede/accedegrpc"
 	"accede/accedepgx"
 
-	"github.com/labstack/echo/v4"
+	"github.com/labstack/echo/v5"
 	pb "google.golang.org/grpc/interop/grpc_testing"
 	"gorm.io/gorm"
 )
@@ -220,7 +220,7 @@ func TestLateWorkOfAGRPCCallMakesOrdinaryCalls(t *testing.T) {
 func TestOuterMiddlewareOfEchoDoesNotWaitForItsOwnCaller(t *testing.T) {
 	pool, routes, reads := openPool(t, poolConfig(1)), echo.New(), make(chan error, 1)
 	routes.Use(func(next echo.HandlerFunc) echo.HandlerFunc {
-		return func(c echo.Context) error {
+		return func(c *echo.Context) error {
 			err := next(c)
 			derived, cancel := context.WithCancel(c.Request().Context())
 			defer cancel()
@@ -228,7 +228,7 @@ func TestOuterMiddlewareOfEchoDoesNotWaitForItsOwnCaller(t *testing.T) {
 			return err
 		}
 	}, echo.WrapMiddleware(accede.Handler))
-	routes.POST("/", func(c echo.Context) error { return c.NoContent(http.StatusOK) })
+	routes.POST("/", func(c *echo.Context) error { return c.NoContent(http.StatusOK) })
 	check(t, cmp.Or(errorOf(call(t, routes)), <-reads))
 }
 

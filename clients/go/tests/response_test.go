@@ -7,6 +7,7 @@ import (
 	"net/http/httptest"
 	"strconv"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 
@@ -15,7 +16,7 @@ import (
 	"github.com/gin-gonic/gin"
 	"github.com/go-chi/chi/v5"
 	"github.com/go-chi/chi/v5/middleware"
-	"github.com/labstack/echo/v4"
+	"github.com/labstack/echo/v5"
 )
 
 var overTheLimit = strings.Repeat("x", 1<<20+1)
@@ -226,14 +227,7 @@ func TestHijackIsCheckedAndFinishesTheScope(t *testing.T) {
 
 // frameworks are set up as the README says. Each responds with 200, and then calls afterwards.
 func frameworks(afterwards func(context.Context)) map[string]http.Handler {
-	gin.SetMode(gin.ReleaseMode)
-	gin.DefaultErrorWriter = io.Discard
-	ginRoutes := gin.New()
-	ginRoutes.ContextWithFallback = true
-	ginRoutes.Use(gin.CustomRecovery(func(c *gin.Context, _ any) {
-		accede.RollBackOnly(c, "the handler panicked")
-		c.AbortWithStatus(http.StatusInternalServerError)
-	}))
+	ginRoutes := newGin()
 	ginRoutes.POST("/", func(c *gin.Context) {
 		c.Stream(func(w io.Writer) bool { return errorOf(io.WriteString(w, "done")) != nil })
 		afterwards(c)
@@ -249,7 +243,7 @@ func frameworks(afterwards func(context.Context)) map[string]http.Handler {
 
 	echoRoutes := echo.New()
 	echoRoutes.Use(echo.WrapMiddleware(accede.Handler))
-	echoRoutes.POST("/", func(c echo.Context) error {
+	echoRoutes.POST("/", func(c *echo.Context) error {
 		defer afterwards(c.Request().Context())
 		return c.String(http.StatusOK, "done")
 	})
@@ -274,6 +268,38 @@ func TestFrameworksCannotReportAFalseSuccess(t *testing.T) {
 		} else {
 			replaced(t, handler, "panicked")
 		}
+	}
+}
+
+// newGin has the README's setup.
+func newGin() *gin.Engine {
+	gin.SetMode(gin.ReleaseMode)
+	gin.DefaultWriter, gin.DefaultErrorWriter = io.Discard, io.Discard
+	engine := gin.Default()
+	engine.ContextWithFallback = true
+	engine.Use(func(c *gin.Context) {
+		defer func() {
+			if cause := recover(); cause != nil {
+				accede.RollBackOnly(c, "the handler panicked")
+				panic(cause)
+			}
+		}()
+		c.Next()
+	})
+	return engine
+}
+
+// Gin itself responds with 200 after the first two.
+func TestPanicInGinBeforeTheResponseRollsBack(t *testing.T) {
+	for cause, status := range map[error]int{
+		http.ErrAbortHandler: http.StatusFailedDependency, syscall.ECONNRESET: http.StatusFailedDependency,
+		errSoldOut: http.StatusInternalServerError,
+	} {
+		routes := newGin()
+		routes.POST("/", func(*gin.Context) { panic(cause) })
+		got, err := call(t, accede.Handler(routes))
+		as[*accede.RolledBackError](t, err)
+		equal(t, got.StatusCode, status)
 	}
 }
 
