@@ -135,8 +135,7 @@ export async function undecided(t, work) {
 
 /** Returns a function whose callers all continue in one tick, when `count` of them have come. */
 export function barrier(count) {
-  let open;
-  const opened = new Promise((resolve) => (open = resolve));
+  const { promise: opened, resolve: open } = Promise.withResolvers();
   return () => {
     if (--count === 0) open();
     return opened;
@@ -210,8 +209,8 @@ export function serveJoined(t, listener, options) {
 
 /** Returns a promise with its `resolve`. */
 export function gate() {
-  let open;
-  return Object.assign(new Promise((resolve) => (open = resolve)), { open });
+  const { promise, resolve: open } = Promise.withResolvers();
+  return Object.assign(promise, { open });
 }
 
 /** Resolves to the next warning that matches. */

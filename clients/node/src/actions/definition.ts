@@ -64,7 +64,7 @@ export class Definition {
     if (isPlainObject(handlers))
       checkOptions(`the action "${name}"`, Object.keys(handlers), OPTIONS);
     this.#handlers = handlers;
-    this.confirms = "confirm" in Object(handlers) && handlers.confirm !== undefined;
+    this.confirms = "confirm" in (Object(handlers) as object) && handlers.confirm !== undefined;
     for (const handler of ["run", "cancel", ...(this.confirms ? ["confirm"] : [])]) {
       const given = (Object(handlers) as Record<string, unknown>)[handler];
       if (typeof given !== "function" || given.length > 2) {

@@ -159,7 +159,7 @@ function runJoined(
 }
 
 function planOf(steps: readonly SagaStep[]): Json[] {
-  const isStep = (step: unknown): boolean => "plan" in Object(step);
+  const isStep = (step: unknown): boolean => "plan" in (Object(step) as object);
   const given: unknown = steps;
   if (!Array.isArray(given) || !given.every(isStep)) {
     throw new TypeError(

@@ -2,7 +2,7 @@
 const HOOKED = Symbol.for("accede.hooked");
 
 export function isHooked(target: unknown): boolean {
-  return HOOKED in Object(target);
+  return HOOKED in (Object(target) as object);
 }
 
 /** Runs `install` unless it has run for this object or for its prototype. */

@@ -76,7 +76,7 @@ export class PendingWork {
 
   /** Whether a local transaction is open, and may keep its locks for as long as it likes. */
   get mayHoldLocks(): boolean {
-    return this.#transactions.size > 0 || [...this.#tasks].some(({ kind }) => kind === "cursor");
+    return this.#transactions.size > 0 || this.#tasks.values().some(({ kind }) => kind === "cursor");
   }
 
   /** Returns the function that ends the task, with its error if it has failed. */
@@ -105,7 +105,7 @@ export class PendingWork {
   }
 
   hasTransactionBefore(time: number): boolean {
-    return [...this.#transactions].some(({ beganAt = Infinity }) => beganAt < time);
+    return this.#transactions.values().some(({ beganAt = Infinity }) => beganAt < time);
   }
 
   addTransaction(transaction: OpenTransaction): void {
@@ -149,7 +149,7 @@ export class PendingWork {
     // An ORM takes some ticks to pass a statement to its driver.
     await nextTurn();
     while (this.#tasks.size > 0 && performance.now() < until) {
-      if ([...this.#tasks].some(({ kind }) => kind !== "setup")) break;
+      if (this.#tasks.values().some(({ kind }) => kind !== "setup")) break;
       await this.#nextChange(until);
       await nextTurn();
     }
@@ -199,13 +199,13 @@ export class PendingWork {
   #running(isStream: boolean, ignored: Task[] = []): string | undefined {
     const feedsStream = ({ kind }: Task): boolean => kind === "cursor" || kind === "inner";
     const counts = (task: Task): boolean => !(isStream ? feedsStream(task) : ignored.includes(task));
-    const task = [...this.#tasks].find(counts);
+    const task = this.#tasks.values().find(counts);
     return task && `${task.what} was still running; await it`;
   }
 
   /** Even an inner transaction that awaits the response may have half of its writes ahead of it. */
   #unawaitedInner(): string | undefined {
-    const task = [...this.#tasks].find(({ kind }) => kind === "inner");
+    const task = this.#tasks.values().find(({ kind }) => kind === "inner");
     return (
       task &&
       `${task.what} was still running after the response, so only a part of it might commit; ` +

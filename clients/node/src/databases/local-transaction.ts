@@ -193,7 +193,7 @@ function driverExecutor(connection: unknown, purpose: Purpose): Executor | Promi
       rows: async (sql) => (await driver.query(sql, [])).rows,
     };
   }
-  if (!("unsafe" in Object(driver))) {
+  if (!("unsafe" in (Object(driver) as object))) {
     throw new purpose.Failure(
       `with this library, ${purpose.what} needs the driver pg, postgres.js, mysql2 or mariadb`,
     );

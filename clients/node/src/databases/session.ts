@@ -121,8 +121,7 @@ export abstract class Session implements OpenTransaction {
 
   /** For a driver that reports an error before the status that follows it. */
   expectStatus(): void {
-    let resolve!: () => void;
-    const arrived = new Promise<void>((given) => (resolve = given));
+    const { promise: arrived, resolve }: PromiseWithResolvers<void> = Promise.withResolvers();
     this.#nextStatus ??= { arrived, resolve };
   }
 

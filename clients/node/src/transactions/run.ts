@@ -234,12 +234,10 @@ async function unlessAborted<T>(
 ): Promise<T> {
   if (!signal) return work();
   signal.throwIfAborted();
-  let abort = (): void => undefined;
-  const aborted = new Promise<never>((_, reject) => {
-    abort = () => {
-      reject(signal.reason as Error);
-    };
-  });
+  const { promise: aborted, reject } = Promise.withResolvers<never>();
+  const abort = (): void => {
+    reject(signal.reason);
+  };
   signal.addEventListener("abort", abort);
   try {
     return await Promise.race([aborted, work()]);

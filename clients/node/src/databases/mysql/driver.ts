@@ -23,7 +23,7 @@ export interface MysqlDriver {
 }
 
 export function isMysqlConnection(given: unknown): given is object {
-  return "beginTransaction" in Object(given);
+  return "beginTransaction" in (Object(given) as object);
 }
 
 export function mysqlDriverOf(given: object): MysqlDriver {

@@ -85,11 +85,7 @@ export function deferQuery(client: object, args: unknown[], run: Run): DeferredQ
 }
 
 function promised(send: () => unknown): DeferredQuery & { result: Promise<unknown> } {
-  let resolve!: (value: unknown) => void;
-  let fail!: Callback;
-  const result = new Promise((...settle) => {
-    [resolve, fail] = settle;
-  });
+  const { promise: result, resolve, reject: fail } = Promise.withResolvers();
   return {
     result,
     fail,
