@@ -104,6 +104,7 @@ test("an input that would not survive JSON is refused before the run", async () 
     [new Map(), "an instance of Map"],
     [{ at: new Date() }, "an instance of Date"],
     [Buffer.from("a"), "an instance of Buffer"],
+    [{ id: JSON.rawJSON("9007199254740993") }, "its field id is a result of JSON.rawJSON"],
     [[undefined], "its field 0 is undefined"],
     [{ toJSON() {} }, "is a function"],
     ["\ud800", "lone surrogate"],

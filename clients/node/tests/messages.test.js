@@ -215,6 +215,7 @@ test("limits are in bytes, and leave the transaction usable", async () => {
     [{ body: 1n }, /not a JSON value/],
     [{ body: { items: new Map([["tea", 2]]) } }, /not a JSON value: it has a Map/],
     [{ body: [new Set([1])] }, /not a JSON value: it has a Set/],
+    [{ body: { ids: new Set([1]).values().map(String) } }, /not a JSON value: it has an iterator/],
     [{ body: { total: NaN } }, /not a JSON value: it has NaN/],
   ]) {
     await assert.rejects(send(change), { name: "MessageError", message });

@@ -4,7 +4,6 @@ import { isMap, isSet } from "node:util/types";
 import { currentScope } from "../context/current.js";
 import { outcomeCheck } from "../context/decision-wait.js";
 import { MessageError, messageOf } from "../context/errors.js";
-import { hasLoneSurrogate } from "../coordinator/json.js";
 import type { Executor } from "../databases/executor.js";
 import { executorOf, type LocalTransaction } from "../databases/local-transaction.js";
 import {
@@ -135,8 +134,15 @@ function encodeBody(body: unknown): { content: Buffer; isJson: boolean } {
 /** `stringify` would write `{}` or `null` for these. A date or a class's instance keeps its data. */
 function refuseLoss(_: string, part: unknown): unknown {
   if (isMap(part) || isSet(part)) throw new Error(`it has a ${isMap(part) ? "Map" : "Set"}`);
+  if (isIterator(part)) throw new Error("it has an iterator");
   if (typeof part === "number" && !Number.isFinite(part)) throw new Error(`it has ${String(part)}`);
   return part;
+}
+
+/** Such as `map.values().filter(…)`, which reads like an array. */
+function isIterator(part: unknown): boolean {
+  const { next, [Symbol.iterator]: iterate } = Object(part) as Partial<IterableIterator<unknown>>;
+  return typeof next === "function" && typeof iterate === "function";
 }
 
 function encodeHeaders(given: unknown, isJson: boolean): string | null {
@@ -155,7 +161,7 @@ function encodeHeaders(given: unknown, isJson: boolean): string | null {
 
 function utf8(what: string, text: string): Buffer {
   // Buffer.from would replace it silently.
-  if (hasLoneSurrogate(text)) {
+  if (!text.isWellFormed()) {
     throw new MessageError(`the ${what} has a lone surrogate; pass valid Unicode`);
   }
   return Buffer.from(text);

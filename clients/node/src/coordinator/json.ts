@@ -29,10 +29,6 @@ export function toSortedJson(value: unknown): string {
   );
 }
 
-export function hasLoneSurrogate(text: string): boolean {
-  return /\p{Surrogate}/u.test(text);
-}
-
 export function toBase64(text: string): string {
   return Buffer.from(text).toString("base64");
 }
@@ -67,12 +63,18 @@ function check(
 
 /** What JSON shows of an instance. One that hides its data stays, as it would equal any other. */
 function dataOf(value: unknown): unknown {
+  if (isRawJson(value)) return { ...(value as object) };
   if (!isRecord(value) || isPlainObject(value)) return value;
   const { toJSON } = value as { toJSON?: unknown };
   if (typeof toJSON === "function") return (toJSON.call(value) as unknown) ?? value;
   const isBuiltIn = Object.prototype.toString.call(value) !== "[object Object]";
   const hasMethods = Reflect.ownKeys(Object.getPrototypeOf(value) as object).length > 1;
   return isBuiltIn || (hasMethods && Object.keys(value).length === 0) ? value : { ...value };
+}
+
+/** It looks like a plain object, but stands for a text such as a number of any precision. */
+function isRawJson(value: unknown): boolean {
+  return (JSON as JSON & { isRawJSON(value: unknown): boolean }).isRawJSON(value);
 }
 
 function isRecord(value: unknown): value is object {
@@ -83,11 +85,11 @@ function problemOf(value: unknown, ancestors: readonly unknown[]): string | unde
   if (value === null || typeof value === "boolean") return undefined;
   if (value === undefined) return "is undefined";
   if (typeof value === "number") return Number.isFinite(value) ? undefined : `is ${String(value)}`;
-  if (typeof value === "string")
-    return hasLoneSurrogate(value) ? "has a lone surrogate" : undefined;
+  if (typeof value === "string") return value.isWellFormed() ? undefined : "has a lone surrogate";
   if (typeof value !== "object") return `is a ${typeof value}`;
   if (ancestors.includes(value)) return "is a cycle";
   if (ancestors.length >= MAX_DEPTH) return `is nested over ${String(MAX_DEPTH)} levels deep`;
+  if (isRawJson(value)) return "is a result of JSON.rawJSON";
   if (Array.isArray(value) || isPlainObject(value)) return undefined;
   const { constructor } = value as { constructor?: { name: string } };
   return `is an instance of ${constructor?.name ?? "a class"}`;

@@ -10,7 +10,7 @@ import {
 } from "../context/errors.js";
 import { hasCode } from "../context/failures.js";
 import { quoted, toDecimal } from "../context/xid.js";
-import { fromBase64, hasLoneSurrogate, toJson, toSortedJson } from "../coordinator/json.js";
+import { fromBase64, toJson, toSortedJson } from "../coordinator/json.js";
 import { currentOverrides } from "../coordinator/overrides.js";
 import { type KeyDatabase, type Query, queryOf } from "../databases/key-database.js";
 import { explainMissingTable } from "../databases/local-transaction.js";
@@ -67,7 +67,7 @@ export class Key {
   readonly #query: Query | undefined;
 
   constructor(name: string, { key, request, database }: KeyOptions) {
-    const isText = typeof key === "string" && key !== "" && !hasLoneSurrogate(key);
+    const isText = typeof key === "string" && key !== "" && key.isWellFormed();
     if (!isText || Buffer.byteLength(key) > MAX_KEY_BYTES) {
       throw new TypeError(
         `the key of transaction "${name}" must be a string of 1 to ${String(MAX_KEY_BYTES)} ` +
