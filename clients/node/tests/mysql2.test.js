@@ -312,3 +312,16 @@ test("--require-transaction refuses a lost XID, but not a message's handler", as
   await assert.rejects(pool.query(insert(id)), { errno: 1235 });
   assert.deepEqual(await emails(id), [`${id} handled`, `${id} local`]);
 });
+
+test("mysql2 escapes a queued query for the sql_mode in which it runs", async (t) => {
+  const connection = newConnection(t).promise();
+  const value = String.raw`C:\tea`;
+  await connection.connect();
+  for (const mode of ["NO_BACKSLASH_ESCAPES", ""]) {
+    const [, [[row]]] = await Promise.all([
+      connection.query("SET sql_mode = ?", [mode]),
+      connection.query("SELECT ? AS value", [value]),
+    ]);
+    assert.equal(row.value, value);
+  }
+});

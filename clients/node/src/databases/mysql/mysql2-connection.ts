@@ -15,6 +15,9 @@ export interface Connection {
   readonly _closing?: boolean;
   readonly _fatalError: Error | null;
   readonly _protocolError: Error | null;
+  /** The command that the server is answering. */
+  _command: Queued | null | undefined;
+  query: unknown;
   addCommand(command: Queued): unknown;
   /** Replaces `addCommand` once the connection is closed. */
   _addCommandClosedState: unknown;
@@ -68,6 +71,7 @@ export function hookMysql2(connection: Connection): void {
       session.submit(commandOf(queued as Queued, line, session));
       return queued;
     });
+    showQueue(connection);
     wrap(connection, "_addCommandClosedState", (_, args, refuse) => {
       session.start(undefined, false).end(line.closure() ?? new Error(CLOSED));
       return refuse(...args);
@@ -88,6 +92,32 @@ export function hookMysql2(connection: Connection): void {
         noteRelease(connection);
         return release(...args);
       });
+    }
+  });
+}
+
+/**
+ * An earlier command may change `sql_mode`, and with it how values must be escaped. The driver
+ * allows for that only if it is busy when it formats a query, and it cannot see the session's queue.
+ */
+function showQueue(connection: Connection): void {
+  let unfinished: Queued | undefined;
+  wrap(connection, "addCommand", (_, args, add) => {
+    const queued = (unfinished = args[0] as Queued);
+    queued.once("end", () => {
+      if (unfinished === queued) unfinished = undefined;
+    });
+    return add(...args);
+  });
+  wrap(connection, "query", (_, args, query) => {
+    const running = connection._command;
+    if (running || !unfinished) return query(...args);
+    connection._command = unfinished;
+    try {
+      // The session sends nothing before this returns.
+      return query(...args);
+    } finally {
+      connection._command = running;
     }
   });
 }
