@@ -73,6 +73,8 @@ export function explainRefusal(error: unknown): void {
   const failure = Object(error) as { code?: unknown; stack?: string };
   if (failure.code !== READ_ONLY_VIOLATION) return;
   const message = `accede: ${BYPASS} (${messageOf(error)})`;
-  Reflect.set(failure, "stack", failure.stack?.replace(messageOf(error), message));
+  const stack = failure.stack?.replace(messageOf(error), message);
+  // postgres.js 3 leaves the property read-only.
+  Reflect.defineProperty(failure, "stack", { value: stack, writable: true });
   Object.assign(failure, { code: UNSUPPORTED, message });
 }
