@@ -1,3 +1,5 @@
+import "./context/web-locks.js";
+
 export { type Action, Actions, type ActionsOptions } from "./actions.js";
 export type { ActionHandlers, Call } from "./actions/definition.js";
 export { publish, type PublishOptions, receive, record } from "./actions/messages.js";

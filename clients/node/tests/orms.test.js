@@ -3,6 +3,8 @@ import { test } from "node:test";
 
 import { PrismaPg } from "@prisma/adapter-pg";
 import { PrismaClient } from "@prisma/client";
+import { defineContract, postgres15, postgresDriver } from "@prisma/orm-postgres/contract-builder";
+import prisma8 from "@prisma/orm-postgres/runtime";
 import {
   instrumentKnex,
   instrumentMysql2,
@@ -11,6 +13,8 @@ import {
   instrumentPrisma,
   instrumentSequelize,
   instrumentTypeOrm,
+  publish,
+  retry,
   transaction,
 } from "accede";
 import { drizzle } from "drizzle-orm/node-postgres";
@@ -26,6 +30,7 @@ import {
   barrier,
   checkXidsStayApart,
   connectionString,
+  newPool,
   rolledBack,
 } from "./support.js";
 
@@ -89,6 +94,43 @@ test("a lazy query runs in the transaction that returns it, also after a reconne
     await prisma.$disconnect();
   }
   await awaitEmails("lazy", ["lazy 1", "lazy 2"]);
+});
+
+function newPrisma8(t) {
+  const requiredCapabilities = [...postgres15, ...postgresDriver];
+  const contract = defineContract({ requiredCapabilities }, ({ field, model, type }) => {
+    const fields = { email: field.column(type.String()).id() };
+    return { models: { customer: model("customer", { fields }) } };
+  });
+  return prisma8({ contract, pg: newPool(t) });
+}
+
+test("Prisma 8 keeps XIDs apart on an instrumented pool", async (t) => {
+  const db = newPrisma8(t);
+  await checkXidsStayApart([
+    (email) => db.orm.public.customer.create({ email }),
+    (email) => db.orm.public.customer.createAll([{ email }]),
+    (email) => db.transaction((tx) => tx.orm.public.customer.create({ email })),
+  ]);
+});
+
+test("retry finds a conflict in the errors of Prisma 8, and publish refuses its transaction", async (t) => {
+  const db = newPrisma8(t);
+  const conflict = db.raw.sql`DO $$ BEGIN RAISE serialization_failure; END $$`.affectedCount();
+  const attempts = [() => db.transaction((tx) => tx.execute(conflict.build())), () => "done"];
+  assert.equal(await retry(() => attempts.shift()()), "done");
+  const publishing = db.transaction((tx) => publish(tx, "topic", "text"));
+  await assert.rejects(publishing, { name: "MessageError" });
+  assert.throws(() => instrumentPrisma(db), /give Prisma 8 an instrumented pg.Pool/);
+});
+
+test("a Web Lock's callback, and the lazy query that it returns, keep their XID", async (t) => {
+  const prisma = newPrisma(t);
+  const add = (email) => prisma.customer.create({ data: { email } });
+  await checkXidsStayApart([
+    (email) => navigator.locks.request("customers", () => add(email)),
+    (email) => navigator.locks.request("customers", {}, async () => await add(email)),
+  ]);
 });
 
 test("Drizzle keeps XIDs apart", async (t) => {

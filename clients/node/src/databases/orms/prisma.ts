@@ -49,7 +49,8 @@ export function instrumentPrisma<T extends { $connect(): unknown }>(client: T): 
   // Earlier versions run queries in a native engine, which calls back in no task's context.
   if (!version?.startsWith("7.") || !loader?.options || !_engine?.transaction) {
     throw new TypeError(
-      `instrumentPrisma takes a PrismaClient of Prisma 7, not ${String(version)}`,
+      `instrumentPrisma takes a PrismaClient of Prisma 7, not ${String(version)}; ` +
+        "give Prisma 8 an instrumented pg.Pool as its option pg",
     );
   }
   const hookPool = POOL_HOOKS[factory?.adapterName ?? ""];
@@ -98,9 +99,7 @@ function noteTransactions(client: object): void {
   const beginnings = new WeakMap<object, { beganAt: number }>();
   wrap(client, "_createItxClient", (_, args, create) => {
     const [state, tx] = [Object(args[2]) as object, create(...args) as object];
-    const beginning = beginnings.get(state) ?? { beganAt: performance.now() };
-    beginnings.set(state, beginning);
-    noteBeginning(tx, beginning);
+    noteBeginning(tx, beginnings.getOrInsert(state, { beganAt: performance.now() }));
     return tx;
   });
 }
@@ -116,8 +115,6 @@ function separateBatches(shared: Loader): void {
   wrap(shared, "request", (_, args, request) => {
     const context = currentContext();
     if (!context) return request(...args);
-    const loader = loaders.get(context) ?? new Loader(shared.options);
-    loaders.set(context, loader);
-    return loader.request(...args);
+    return loaders.getOrInsertComputed(context, () => new Loader(shared.options)).request(...args);
   });
 }
