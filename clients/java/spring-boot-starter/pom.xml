@@ -8,7 +8,7 @@
   <licenses><license><name>Apache-2.0</name></license></licenses>
 
   <properties>
-    <maven.compiler.release>17</maven.compiler.release>
+    <maven.compiler.release>25</maven.compiler.release>
     <!-- Spring binds the settings by the names of a constructor's parameters. -->
     <maven.compiler.parameters>true</maven.compiler.parameters>
     <project.build.sourceEncoding>UTF-8</project.build.sourceEncoding>
@@ -18,31 +18,31 @@
     <dependency><groupId>accede</groupId><artifactId>accede-client</artifactId><version>0.2.0</version></dependency>
     <!-- A service brings its own. The starter hooks those that it finds. -->
     <dependency>
-      <groupId>org.springframework.boot</groupId><artifactId>spring-boot-autoconfigure</artifactId><version>4.2.0</version>
+      <groupId>org.springframework.boot</groupId><artifactId>spring-boot-autoconfigure</artifactId><version>4.2.1</version>
       <scope>provided</scope>
     </dependency>
     <dependency>
-      <groupId>org.springframework</groupId><artifactId>spring-jdbc</artifactId><version>7.1.0</version>
+      <groupId>org.springframework</groupId><artifactId>spring-jdbc</artifactId><version>7.1.1</version>
       <scope>provided</scope>
     </dependency>
     <dependency>
-      <groupId>org.springframework</groupId><artifactId>spring-orm</artifactId><version>7.1.0</version>
+      <groupId>org.springframework</groupId><artifactId>spring-orm</artifactId><version>7.1.1</version>
       <scope>provided</scope>
     </dependency>
     <dependency>
-      <groupId>org.hibernate.orm</groupId><artifactId>hibernate-core</artifactId><version>7.4.17.Final</version>
+      <groupId>org.hibernate.orm</groupId><artifactId>hibernate-core</artifactId><version>7.4.18.Final</version>
       <scope>provided</scope>
     </dependency>
     <dependency>
-      <groupId>org.springframework</groupId><artifactId>spring-test</artifactId><version>7.1.0</version>
+      <groupId>org.springframework</groupId><artifactId>spring-test</artifactId><version>7.1.1</version>
       <scope>provided</scope>
     </dependency>
     <dependency>
-      <groupId>org.springframework</groupId><artifactId>spring-webmvc</artifactId><version>7.1.0</version>
+      <groupId>org.springframework</groupId><artifactId>spring-webmvc</artifactId><version>7.1.1</version>
       <scope>provided</scope>
     </dependency>
     <dependency>
-      <groupId>org.springframework</groupId><artifactId>spring-webflux</artifactId><version>7.1.0</version>
+      <groupId>org.springframework</groupId><artifactId>spring-webflux</artifactId><version>7.1.1</version>
       <scope>provided</scope>
     </dependency>
     <dependency>
@@ -50,11 +50,11 @@
       <scope>provided</scope>
     </dependency>
     <dependency>
-      <groupId>io.github.openfeign</groupId><artifactId>feign-core</artifactId><version>13.17</version>
+      <groupId>io.github.openfeign</groupId><artifactId>feign-core</artifactId><version>13.20</version>
       <scope>provided</scope>
     </dependency>
     <dependency>
-      <groupId>org.springframework.cloud</groupId><artifactId>spring-cloud-commons</artifactId><version>5.1.0</version>
+      <groupId>org.springframework.cloud</groupId><artifactId>spring-cloud-commons</artifactId><version>5.1.1</version>
       <scope>provided</scope>
       <exclusions><exclusion><groupId>*</groupId><artifactId>*</artifactId></exclusion></exclusions>
     </dependency>
@@ -74,12 +74,12 @@
       <resource><directory>..</directory><includes><include>LICENSE</include></includes><targetPath>META-INF</targetPath></resource>
     </resources>
     <plugins>
-      <plugin><artifactId>maven-resources-plugin</artifactId><version>3.3.1</version></plugin>
-      <plugin><artifactId>maven-compiler-plugin</artifactId><version>3.14.1</version></plugin>
-      <plugin><artifactId>maven-surefire-plugin</artifactId><version>3.5.4</version></plugin>
-      <plugin><artifactId>maven-install-plugin</artifactId><version>3.1.4</version></plugin>
+      <plugin><artifactId>maven-resources-plugin</artifactId><version>3.5.0</version></plugin>
+      <plugin><artifactId>maven-compiler-plugin</artifactId><version>3.16.0</version></plugin>
+      <plugin><artifactId>maven-surefire-plugin</artifactId><version>3.7.0</version></plugin>
+      <plugin><artifactId>maven-install-plugin</artifactId><version>3.2.0</version></plugin>
       <plugin>
-        <artifactId>maven-jar-plugin</artifactId><version>3.4.2</version>
+        <artifactId>maven-jar-plugin</artifactId><version>3.5.1</version>
         <configuration>
           <archive><manifestEntries><Automatic-Module-Name>accede.spring</Automatic-Module-Name></manifestEntries></archive>
         </configuration>

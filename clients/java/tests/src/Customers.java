@@ -75,7 +75,8 @@ final class Customers implements AutoCloseable {
 
     static MariaDbDataSource mariaDb() throws SQLException {
         return new MariaDbDataSource(
-                Support.variable("ACCEDE_TEST_MARIADB_URL").replace("mysql://root@", "jdbc:mariadb://") + "?user=root");
+                Support.variable("ACCEDE_TEST_MARIADB_URL").replace("mysql://root@", "jdbc:mariadb://")
+                        + "?user=root&sslMode=disable");
     }
 
     String email(String name) {

@@ -12,6 +12,7 @@ import accede.Message;
 import accede.Messages;
 import accede.XidContext;
 import accede.XidDataSource;
+import java.sql.DriverManager;
 import java.sql.SQLException;
 import java.time.Duration;
 import java.util.List;
@@ -22,6 +23,8 @@ import org.junit.jupiter.api.BeforeAll;
 import org.junit.jupiter.api.Nested;
 import org.junit.jupiter.api.RepeatedTest;
 import org.junit.jupiter.api.Test;
+import org.mariadb.jdbc.Configuration;
+import org.mariadb.jdbc.export.SslMode;
 import org.postgresql.ds.PGSimpleDataSource;
 
 /** The tests of a service whose client and actions are made before the extension starts, and have no port. */
@@ -109,6 +112,16 @@ class ExtensionTest {
             });
             XidContext.afterRollback(late::call);
         })).getMessage());
+    }
+
+    @Test
+    void eachDriverConnectsToTheProxyOfMariaDb() throws SQLException {
+        var env = AccedeEnv.start(Support.variable("ACCEDE_TEST_MARIADB_URL").replace("/shop", "/java_test"), "at");
+        for (String url : List.of(env.jdbcUrl(), env.jdbcUrl("jdbc:mariadb://127.0.0.1:1/shop?user=other"))) {
+            DriverManager.getConnection(url).close();
+        }
+        assertEquals(SslMode.TRUST,
+                Configuration.parse(env.jdbcUrl("jdbc:mariadb://127.0.0.1:1/shop?sslMode=trust")).sslMode());
     }
 
     @Test

@@ -1,4 +1,6 @@
 import static org.junit.jupiter.api.Assertions.assertEquals;
+import static org.junit.jupiter.api.Assertions.assertFalse;
+import static org.junit.jupiter.api.Assertions.assertTrue;
 
 import accede.Xid;
 import accede.XidContext;
@@ -11,7 +13,9 @@ import java.io.IOException;
 import java.net.http.HttpClient;
 import java.net.http.HttpRequest;
 import java.net.http.HttpResponse;
+import java.time.Duration;
 import java.util.List;
+import java.util.function.Consumer;
 import org.junit.jupiter.api.AfterAll;
 import org.junit.jupiter.api.Test;
 
@@ -132,5 +136,18 @@ class HttpTest {
         var request = request("POST", "/any/redirect", "X-Accede-Xid", old, "TX_XID", old);
         Support.ACCEDE.transaction("calls", () -> assertEquals(Support.xid().toString(),
                 CLIENT.sendAsync(request, HttpResponse.BodyHandlers.ofString()).join().body()));
+    }
+
+    @Test
+    void endingTheWrapperEndsItsClient() throws Exception {
+        for (Consumer<HttpClient> end : List.<Consumer<HttpClient>>of(
+                HttpClient::close, HttpClient::shutdown, HttpClient::shutdownNow)) {
+            var client = HttpClient.newHttpClient();
+            var wrapper = new XidHttpClient(client);
+            assertFalse(wrapper.awaitTermination(Duration.ZERO));
+            end.accept(wrapper);
+            assertTrue(wrapper.awaitTermination(Duration.ofMinutes(1)));
+            assertTrue(client.isTerminated() && wrapper.isTerminated());
+        }
     }
 }

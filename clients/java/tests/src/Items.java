@@ -18,8 +18,8 @@ final class Items implements AutoCloseable {
     enum Driver {
         MYSQL("mysql", "rewriteBatchedStatements=true"),
         MYSQL_PREPARED("mysql", "useServerPrepStmts=true&cachePrepStmts=true"),
-        MARIADB("mariadb", "useServerPrepStmts=false"),
-        MARIADB_PREPARED("mariadb", "useServerPrepStmts=true");
+        MARIADB("mariadb", "sslMode=disable&useServerPrepStmts=false"),
+        MARIADB_PREPARED("mariadb", "sslMode=disable&useServerPrepStmts=true");
 
         private final String scheme;
         private final String parameters;

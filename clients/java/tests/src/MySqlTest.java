@@ -245,7 +245,8 @@ class MySqlTest {
     void driverThatReconnectsByItselfIsRefused() throws Exception {
         String mySql = Items.Driver.MYSQL.url(Items.PROXY);
         for (String url : List.of(mySql + "&autoReconnect=true", mySql.replaceFirst("//([^/]+)", "//$1,$1"),
-                mySql.replace("mysql:", "mysql:loadbalance:"), mySql.replace("mysql:", "mariadb:sequential:"))) {
+                mySql.replace("mysql:", "mysql:loadbalance:"),
+                Items.Driver.MARIADB.url(Items.PROXY).replace("mariadb:", "mariadb:sequential:"))) {
             try (var rows = new Items(Items.Driver.MYSQL, Items.PROXY, 1)) {
                 rows.pool.setJdbcUrl(url);
                 Support.assertContains("would reconnect",

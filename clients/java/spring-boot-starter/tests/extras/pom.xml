@@ -2,7 +2,7 @@
 <project xmlns="http://maven.apache.org/POM/4.0.0">
   <modelVersion>4.0.0</modelVersion>
   <parent>
-    <groupId>org.springframework.boot</groupId><artifactId>spring-boot-starter-parent</artifactId><version>4.2.0</version>
+    <groupId>org.springframework.boot</groupId><artifactId>spring-boot-starter-parent</artifactId><version>4.2.1</version>
     <relativePath/>
   </parent>
   <groupId>accede</groupId><artifactId>accede-spring-boot-starter-extras</artifactId><version>1</version>
@@ -18,7 +18,7 @@
       <exclusions><exclusion><groupId>*</groupId><artifactId>*</artifactId></exclusion></exclusions>
     </dependency>
     <dependency><groupId>com.alibaba.cloud</groupId><artifactId>spring-cloud-alibaba-commons</artifactId><version>2025.0.0.0</version></dependency>
-    <dependency><groupId>com.alibaba.csp</groupId><artifactId>sentinel-core</artifactId><version>1.8.9</version></dependency>
+    <dependency><groupId>com.alibaba.csp</groupId><artifactId>sentinel-core</artifactId><version>1.8.10</version></dependency>
     <dependency><groupId>org.apache.activemq</groupId><artifactId>activemq-broker</artifactId></dependency>
     <dependency><groupId>org.springframework</groupId><artifactId>spring-jms</artifactId></dependency>
     <dependency><groupId>org.springframework.boot</groupId><artifactId>spring-boot-starter-actuator</artifactId></dependency>

@@ -88,6 +88,11 @@ class BackgroundWorkTest {
         }
 
         @Bean
+        ExecutorService virtual() {
+            return Executors.newVirtualThreadPerTaskExecutor();
+        }
+
+        @Bean
         Executor lambda() {
             return task -> new Thread(task).start();
         }
@@ -183,7 +188,7 @@ class BackgroundWorkTest {
     void eachExecutorBeanCarriesItsCallersContext() throws Exception {
         start(Pools.class);
         Map<String, Executor> executors = app.getBeansOfType(Executor.class);
-        assertEquals(10, executors.size());
+        assertEquals(11, executors.size());
         for (String name : executors.keySet()) {
             Executor executor = executors.get(name);
             Support.rollBack(() -> CompletableFuture.runAsync(() -> insert("undone " + name), executor).get());
@@ -194,7 +199,11 @@ class BackgroundWorkTest {
         }
         Support.rollBack(() -> {
             app.getBean("jdk", ThreadPoolExecutor.class).invokeAll(List.of(() -> insert("all"))).get(0).get();
-            app.getBean(ForkJoinPool.class).submit(() -> insert("submitted")).get();
+            var stealing = app.getBean(ForkJoinPool.class);
+            stealing.submit(() -> insert("submitted")).get();
+            stealing.submitWithTimeout(() -> insert("bounded"), 1, TimeUnit.HOURS, null).get();
+            stealing.invokeAllUninterruptibly(List.of(() -> insert("uninterruptible"))).getFirst().get();
+            stealing.schedule(() -> insert("delayed"), 1, TimeUnit.MILLISECONDS).get();
             app.getBean(ThreadPoolTaskScheduler.class).schedule(() -> insert("scheduled"), Instant.EPOCH).get();
         });
         rows.expect(executors.keySet().toArray(String[]::new));

@@ -8,7 +8,6 @@ import accede.spring.AccedeAutoConfiguration;
 import accede.spring.GlobalTransaction;
 import accede.spring.StrictCapability;
 import accede.spring.StrictInterceptor;
-import boot.Boot;
 import feign.Feign;
 import feign.Param;
 import feign.RequestLine;
@@ -23,6 +22,7 @@ import org.junit.jupiter.api.Test;
 import org.springframework.context.annotation.AnnotationConfigApplicationContext;
 import org.springframework.http.HttpMethod;
 import org.springframework.http.client.ClientHttpRequestInterceptor;
+import org.springframework.http.client.JdkClientHttpRequestFactory;
 import org.springframework.http.client.reactive.JdkClientHttpConnector;
 import org.springframework.web.client.RestTemplate;
 import org.springframework.web.reactive.function.client.WebClient;
@@ -88,7 +88,7 @@ class CallIdsStarterTest {
     @Test
     void eachCallThatMayWriteHasANewIdThatItsSuccessMustEcho() {
         var threeHooks = restWith(new StrictInterceptor(404));
-        threeHooks.setRequestFactory(Boot.requestFactory(new XidHttpClient(HttpClient.newHttpClient())));
+        threeHooks.setRequestFactory(new JdkClientHttpRequestFactory(new XidHttpClient(HttpClient.newHttpClient())));
         for (var client : List.<BiConsumer<HttpMethod, String>>of(
                 (method, answer) -> send(rest, method, answer),
                 (method, answer) -> send(threeHooks, method, answer),

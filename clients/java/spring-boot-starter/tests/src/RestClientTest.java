@@ -1,4 +1,3 @@
-// Only on the newest Spring Boot.
 import static org.junit.jupiter.api.Assertions.assertThrows;
 
 import accede.spring.AccedeAutoConfiguration;

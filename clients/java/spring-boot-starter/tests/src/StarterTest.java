@@ -26,7 +26,6 @@ import java.time.Duration;
 import java.util.ArrayList;
 import java.util.List;
 import java.util.Map;
-import java.util.Objects;
 import java.util.Set;
 import java.util.concurrent.Callable;
 import java.util.concurrent.CompletableFuture;
@@ -57,6 +56,7 @@ import org.springframework.transaction.interceptor.TransactionAspectSupport;
 import org.springframework.transaction.support.TransactionSynchronization;
 import org.springframework.transaction.support.TransactionSynchronizationManager;
 import org.springframework.transaction.support.TransactionTemplate;
+import org.springframework.web.client.RestClient;
 import org.springframework.web.client.RestClientResponseException;
 import org.springframework.web.client.RestTemplate;
 import org.springframework.web.reactive.function.client.WebClient;
@@ -65,6 +65,7 @@ import reactor.core.scheduler.Schedulers;
 import shop.Customer;
 import shop.Desk;
 import shop.Orders;
+import shop.Shipping;
 import shop.Stock;
 import shop.Wallet;
 
@@ -187,9 +188,7 @@ class StarterTest {
             insert("lost");
             assertThrows(DuplicateKeyException.class, () -> insert("lost"));
         }));
-        // Hibernate 6.1 leaves it out of its own message.
-        Support.assertContains("an earlier statement failed",
-                Stream.<Throwable>iterate(refused, Objects::nonNull, Throwable::getCause).toList().toString());
+        Support.assertContains("an earlier statement failed", refused.getMessage());
         // A local transaction that has only tried to write loses nothing.
         Support.ACCEDE.transaction("tries", () -> {
             inLocalTransaction(() -> insert("kept"));
@@ -352,9 +351,14 @@ class StarterTest {
 
     static Stream<UnaryOperator<String>> clients() {
         UnaryOperator<String> feign = app.getBean(Stock.class)::take;
-        return Stream.concat(Boot.clients(app, PEER::url), Stream.of(feign,
+        return Stream.of(feign, app.getBean(Shipping.class)::ship,
+                calling(app.getBean(RestClient.class)), calling(app.getBean(RestClient.Builder.class).build()),
                 calling(app.getBean(RestTemplate.class)), calling(Boot.template(app)),
-                calling(app.getBean(WebClient.class)), calling(app.getBean(WebClient.Builder.class).build())));
+                calling(app.getBean(WebClient.class)), calling(app.getBean(WebClient.Builder.class).build()));
+    }
+
+    private static UnaryOperator<String> calling(RestClient client) {
+        return answer -> client.post().uri(PEER.url(answer)).retrieve().body(String.class);
     }
 
     private static UnaryOperator<String> calling(WebClient client) {

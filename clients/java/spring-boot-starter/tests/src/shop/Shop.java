@@ -14,6 +14,7 @@ import org.springframework.context.annotation.Import;
 import org.springframework.context.event.EventListener;
 import org.springframework.jdbc.core.JdbcTemplate;
 import org.springframework.scheduling.annotation.EnableAsync;
+import org.springframework.web.client.RestClient;
 import org.springframework.web.client.RestTemplate;
 import org.springframework.web.reactive.function.client.WebClient;
 
@@ -33,6 +34,11 @@ public class Shop {
     @SuppressWarnings("removal")
     RestTemplate ownTemplate() {
         return new RestTemplate();
+    }
+
+    @Bean
+    RestClient ownClient() {
+        return RestClient.create();
     }
 
     @Bean

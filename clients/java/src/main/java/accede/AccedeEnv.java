@@ -6,7 +6,6 @@ import java.net.InetSocketAddress;
 import java.net.URI;
 import java.net.http.HttpClient;
 import java.net.http.HttpRequest;
-import java.net.http.HttpResponse;
 import java.time.Duration;
 import java.util.HashMap;
 import java.util.List;
@@ -79,13 +78,23 @@ public final class AccedeEnv {
 
     /** Returns {@link #databaseUrl} for JDBC, with the user and password. It ends in a query. */
     public String jdbcUrl() {
+        return jdbcUrl("");
+    }
+
+    /** Like {@link #jdbcUrl()}, but keeps the parameters of the application's own URL, and its choice of MariaDB. */
+    public String jdbcUrl(String own) {
         var url = URI.create(databaseUrl());
-        String driver = url.getScheme().startsWith("postgres") ? "postgresql" : MySqlDrivers.scheme();
+        String driver = url.getScheme().startsWith("postgres") ? "postgresql"
+                : own.startsWith("jdbc:mariadb:") ? "mariadb" : MySqlDrivers.scheme();
+        String parameters = own.replaceFirst("^jdbc:(postgresql|mysql|mariadb):[^?]*\\?|.*", "");
         // Only MariaDB's driver does not decode. The others would read a plus sign as a space.
         String login = url.getUserInfo() == null ? System.getProperty("user.name") : driver.equals("mariadb")
                 ? url.getUserInfo() : url.getRawUserInfo().replace("+", "%2B").replace("&", "%26");
         return "jdbc:" + driver + "://" + url.getHost() + ":" + url.getPort() + url.getRawPath()
-                + "?user=" + login.replaceFirst(":", "&password=")
+                // MariaDB Connector/J 4 demands TLS by default. A later parameter overrides an earlier one.
+                + (driver.equals("mariadb") ? "?sslMode=disable&" : "?")
+                + (parameters.isEmpty() ? "" : parameters + "&")
+                + "user=" + login.replaceFirst(":", "&password=")
                 + (url.getRawQuery() == null ? "" : "&" + url.getRawQuery());
     }
 
@@ -167,7 +176,7 @@ public final class AccedeEnv {
                 .header("Content-Type", "application/json")
                 .POST(HttpRequest.BodyPublishers.ofString(Json.write(fields))).build();
         try {
-            var response = http.sendAsync(request, HttpResponse.BodyHandlers.ofString()).join();
+            var response = OwnThreads.send(http, request).join();
             Map<?, ?> answer = Json.object(response.body());
             if (response.statusCode() != 200) {
                 throw new AssertionError(Objects.toString(answer.get("message"), response.body()));

@@ -47,11 +47,16 @@ final class HibernateSession implements OrmSessions.Session {
     public String describe() {
         if (Thread.currentThread() != user) {
             return isOpenAnd(EventSource::isTransactionInProgress)
-                    ? "a Hibernate transaction was still open in thread " + user.getName() + "; wait for that thread"
+                    ? "a Hibernate transaction was still open in thread " + userName() + "; wait for that thread"
                     : null;
         }
         return hasChanges() ? "a Hibernate session still had changes that were not flushed; begin and commit the"
                 + " local transaction inside the global one, and do not call transaction inside @Transactional" : null;
+    }
+
+    /** A virtual thread has no name by default. */
+    private String userName() {
+        return user.getName().isEmpty() ? "#" + user.threadId() : user.getName();
     }
 
     @Override

@@ -42,4 +42,10 @@ final class PropagatingExecutor extends AbstractExecutorService {
     public boolean awaitTermination(long timeout, TimeUnit unit) throws InterruptedException {
         return pool.awaitTermination(timeout, unit);
     }
+
+    /** The inherited method would wait forever for the common pool to terminate. */
+    @Override
+    public void close() {
+        pool.close();
+    }
 }

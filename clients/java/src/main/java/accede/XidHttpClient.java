@@ -32,7 +32,7 @@ public final class XidHttpClient extends HttpClient {
     /** The error statuses that do not roll back, or null if this client is not strict. */
     private final Set<Integer> allowed;
 
-    /** Wraps a client so that it is {@link #strict}. On Java 21 or later, close that client, not the wrapper. */
+    /** Wraps a client so that it is {@link #strict}. Closing the wrapper closes that client. */
     public XidHttpClient(HttpClient client) {
         this(client, Set.of());
     }
@@ -223,5 +223,30 @@ public final class XidHttpClient extends HttpClient {
     @Override
     public WebSocket.Builder newWebSocketBuilder() {
         return client.newWebSocketBuilder();
+    }
+
+    @Override
+    public void shutdown() {
+        client.shutdown();
+    }
+
+    @Override
+    public void shutdownNow() {
+        client.shutdownNow();
+    }
+
+    @Override
+    public boolean awaitTermination(Duration duration) throws InterruptedException {
+        return client.awaitTermination(duration);
+    }
+
+    @Override
+    public boolean isTerminated() {
+        return client.isTerminated();
+    }
+
+    @Override
+    public void close() {
+        client.close();
     }
 }

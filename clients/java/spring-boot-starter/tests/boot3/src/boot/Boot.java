@@ -1,8 +1,5 @@
 package boot;
 
-import java.net.http.HttpClient;
-import java.util.function.UnaryOperator;
-import java.util.stream.Stream;
 import org.springframework.beans.factory.BeanFactory;
 import org.springframework.beans.factory.annotation.Value;
 import org.springframework.boot.autoconfigure.ImportAutoConfiguration;
@@ -11,15 +8,13 @@ import org.springframework.boot.autoconfigure.jdbc.DataSourceAutoConfiguration;
 import org.springframework.boot.autoconfigure.jdbc.JdbcTemplateAutoConfiguration;
 import org.springframework.boot.web.client.RestTemplateBuilder;
 import org.springframework.context.annotation.Bean;
-import org.springframework.http.client.ClientHttpRequestFactory;
-import org.springframework.http.client.SimpleClientHttpRequestFactory;
+import org.springframework.web.client.RestClient;
 import org.springframework.web.client.RestTemplate;
-import org.springframework.web.reactive.function.client.WebClient;
-import org.springframework.web.reactive.function.client.support.WebClientAdapter;
+import org.springframework.web.client.support.RestClientAdapter;
 import org.springframework.web.service.invoker.HttpServiceProxyFactory;
 import shop.Shipping;
 
-/** What the tests need in another form on each version of Spring Boot. This is the form for 3.0. */
+/** What the tests need in another form on each version of Spring Boot. This is the form for 3.5. */
 public final class Boot {
     private Boot() {
     }
@@ -29,26 +24,16 @@ public final class Boot {
         return app.getBean(RestTemplateBuilder.class).build();
     }
 
-    /** Returns the clients that not every version has. Each posts to the URL of an answer. */
-    public static Stream<UnaryOperator<String>> clients(BeanFactory app, UnaryOperator<String> url) {
-        return Stream.of(app.getBean(Shipping.class)::ship);
-    }
-
-    /** Ignores the client, for which Spring 6.0 has no factory. */
-    public static ClientHttpRequestFactory requestFactory(HttpClient client) {
-        return new SimpleClientHttpRequestFactory();
-    }
-
     /** Returns a bean that adds a mix-in to the application's mapper. */
     public static Jackson2ObjectMapperBuilderCustomizer mixIn(Class<?> target, Class<?> mixIn) {
         return builder -> builder.mixIn(target, mixIn);
     }
 
-    /** The beans of {@link #clients}. */
+    /** The bean of an HTTP interface. */
     public static class Clients {
         @Bean
-        Shipping shipping(WebClient.Builder builder, @Value("${peer}") String peer) {
-            return HttpServiceProxyFactory.builder(WebClientAdapter.forClient(builder.baseUrl(peer).build())).build()
+        Shipping shipping(RestClient.Builder builder, @Value("${peer}") String peer) {
+            return HttpServiceProxyFactory.builderFor(RestClientAdapter.create(builder.baseUrl(peer).build())).build()
                     .createClient(Shipping.class);
         }
     }

@@ -30,7 +30,7 @@ import org.springframework.scheduling.concurrent.ThreadPoolTaskExecutor;
 /** Makes each executor or scheduler that is a bean run a task in the context of the thread that submits it. */
 final class ExecutorBeans implements BeanPostProcessor, PriorityOrdered {
     private static final System.Logger LOG = System.getLogger(ExecutorBeans.class.getName());
-    private static final Pattern SUBMITS = Pattern.compile("execute|submit.*|schedule.*|invokeAll|invokeAny");
+    private static final Pattern SUBMITS = Pattern.compile("execute|submit.*|schedule.*|invokeAll.*|invokeAny");
     /** Spring cannot subclass the JDK's pools, which applications inject by class, but it can subclass these. */
     private static final Map<Class<?>, Class<?>> SUBCLASSES = Map.of(ThreadPoolExecutor.class, Pool.class,
             ScheduledThreadPoolExecutor.class, ScheduledPool.class, ForkJoinPool.class, StealingPool.class);

@@ -7,17 +7,12 @@ import java.util.Set;
 import java.util.WeakHashMap;
 import org.springframework.beans.factory.SmartInitializingSingleton;
 import org.springframework.http.client.ClientHttpRequestInterceptor;
-import org.springframework.util.ClassUtils;
 import org.springframework.web.client.RestClient;
 import org.springframework.web.client.RestTemplate;
 
 /** Adds a {@link StrictInterceptor} to clients that are beans or come from Spring Boot's builders. */
 @SuppressWarnings("removal") // Services still use RestTemplate.
 final class RestClients extends HttpClients implements SmartInitializingSingleton {
-    /** Spring 6.0 has only {@code RestTemplate}. */
-    private static final boolean HAS_REST_CLIENT =
-            ClassUtils.isPresent("org.springframework.web.client.RestClient", RestClients.class.getClassLoader());
-
     private final StrictInterceptor interceptor;
     private final Set<RestTemplate> templates = Collections.synchronizedSet(Collections.newSetFromMap(
             new WeakHashMap<>()));
@@ -30,9 +25,9 @@ final class RestClients extends HttpClients implements SmartInitializingSingleto
 
     @Override
     Object hook(Object client) {
-        if (HAS_REST_CLIENT && client instanceof RestClient.Builder builder) {
+        if (client instanceof RestClient.Builder builder) {
             builder.requestInterceptors(this::addTo);
-        } else if (HAS_REST_CLIENT && client instanceof RestClient built) {
+        } else if (client instanceof RestClient built) {
             // A test's mock has no builder.
             RestClient.Builder builder = built.mutate();
             return builder == null ? built : builder.requestInterceptors(this::addTo).build();

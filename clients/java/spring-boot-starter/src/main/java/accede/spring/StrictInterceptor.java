@@ -7,11 +7,8 @@ import java.io.IOException;
 import java.io.InputStream;
 import java.util.ArrayList;
 import java.util.Arrays;
-import java.util.Collections;
-import java.util.HashMap;
 import java.util.Map;
 import java.util.Set;
-import java.util.WeakHashMap;
 import java.util.stream.Collectors;
 import org.springframework.core.Ordered;
 import org.springframework.http.HttpHeaders;
@@ -20,8 +17,6 @@ import org.springframework.http.HttpStatusCode;
 import org.springframework.http.client.ClientHttpRequestExecution;
 import org.springframework.http.client.ClientHttpRequestInterceptor;
 import org.springframework.http.client.ClientHttpResponse;
-import org.springframework.http.client.support.HttpRequestWrapper;
-import org.springframework.util.ClassUtils;
 
 /**
  * Makes a {@code RestClient} or {@code RestTemplate} send the XID, and roll the transaction back after a failed call.
@@ -30,10 +25,6 @@ import org.springframework.util.ClassUtils;
  */
 public final class StrictInterceptor implements ClientHttpRequestInterceptor, Ordered {
     private static final String ALLOWED = StrictInterceptor.class.getName();
-    private static final boolean HAS_ATTRIBUTES = ClassUtils.hasMethod(HttpRequest.class, "getAttributes");
-    /** Stands in for a request's own attributes before Spring 6.2. */
-    private static final Map<HttpRequest, Map<String, Object>> ATTRIBUTES =
-            Collections.synchronizedMap(new WeakHashMap<>());
 
     private final Set<Integer> allowed;
 
@@ -51,7 +42,7 @@ public final class StrictInterceptor implements ClientHttpRequestInterceptor, Or
     public ClientHttpResponse intercept(HttpRequest request, byte[] body, ClientHttpRequestExecution execution)
             throws IOException {
         // With two of these on a client, the later one is the application's own, so its statuses count.
-        if (XidContext.current().isEmpty() || attributes(request).put(ALLOWED, allowed) != null) {
+        if (XidContext.current().isEmpty() || request.getAttributes().put(ALLOWED, allowed) != null) {
             addXid(request.getMethod().name(), request.getHeaders());
             return execution.execute(request, body);
         }
@@ -75,7 +66,7 @@ public final class StrictInterceptor implements ClientHttpRequestInterceptor, Or
             throw error;
         } finally {
             // An earlier interceptor may send the same request again.
-            attributes(request).remove(ALLOWED);
+            request.getAttributes().remove(ALLOWED);
         }
     }
 
@@ -91,17 +82,9 @@ public final class StrictInterceptor implements ClientHttpRequestInterceptor, Or
         return own;
     }
 
-    private static Map<String, Object> attributes(HttpRequest request) {
-        if (HAS_ATTRIBUTES) {
-            return request.getAttributes();
-        }
-        return request instanceof HttpRequestWrapper wrapper ? attributes(wrapper.getRequest())
-                : ATTRIBUTES.computeIfAbsent(request, first -> new HashMap<>());
-    }
-
     @SuppressWarnings("unchecked")
     private static Set<Integer> allowedFor(HttpRequest request) {
-        return (Set<Integer>) attributes(request).get(ALLOWED);
+        return (Set<Integer>) request.getAttributes().get(ALLOWED);
     }
 
     /** Fails the call if its body breaks off. */
@@ -109,11 +92,6 @@ public final class StrictInterceptor implements ClientHttpRequestInterceptor, Or
         @Override
         public HttpStatusCode getStatusCode() throws IOException {
             return response.getStatusCode();
-        }
-
-        /** Spring 6.0 requires it, and Spring 7 no longer has it. */
-        public int getRawStatusCode() throws IOException {
-            return getStatusCode().value();
         }
 
         @Override

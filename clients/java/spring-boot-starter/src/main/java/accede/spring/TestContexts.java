@@ -4,7 +4,6 @@ import accede.AccedeEnv;
 import accede.AccedeTest;
 import java.util.List;
 import java.util.Map;
-import java.util.regex.Matcher;
 import org.springframework.context.ConfigurableApplicationContext;
 import org.springframework.core.env.MapPropertySource;
 import org.springframework.test.context.ContextConfigurationAttributes;
@@ -28,13 +27,7 @@ final class TestContexts implements ContextCustomizerFactory {
             var env = AccedeEnv.start(database, mode);
             var environment = context.getEnvironment();
             // The application's parameters stay, so that accede.xid in the URL applies as in production.
-            String own = environment.resolvePlaceholders("${spring.datasource.url:}");
-            String parameters = own.replaceFirst("^jdbc:(postgresql|mysql|mariadb):[^?]*\\?|.*", "");
-            String url = env.jdbcUrl().replaceFirst("\\?", parameters.isEmpty() ? "?"
-                    : Matcher.quoteReplacement("?" + parameters + "&"));
-            if (own.startsWith("jdbc:mariadb:")) {
-                url = url.replaceFirst("^jdbc:mysql:", "jdbc:mariadb:");
-            }
+            String url = env.jdbcUrl(environment.resolvePlaceholders("${spring.datasource.url:}"));
             environment.getPropertySources().addFirst(new MapPropertySource("accede dev", Map.of(
                     "spring.datasource.url", url, "accede.coordinator", env.coordinator(),
                     "accede.actions.url", "http://127.0.0.1/accede", "accede.actions.secret", env.secret(),

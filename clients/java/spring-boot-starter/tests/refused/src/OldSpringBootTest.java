@@ -8,7 +8,7 @@ import org.springframework.boot.autoconfigure.EnableAutoConfiguration;
 import org.springframework.boot.builder.SpringApplicationBuilder;
 import org.springframework.core.NestedExceptionUtils;
 
-class SpringBoot2Test {
+class OldSpringBootTest {
     private final SpringApplicationBuilder builder = new SpringApplicationBuilder(Application.class).properties(
             "server.address=127.0.0.1", "server.port=0", "spring.main.banner-mode=off", "logging.level.root=off");
 
@@ -20,7 +20,7 @@ class SpringBoot2Test {
     void startFailsAndNamesTheSupportedVersionsAndSeatasClient() {
         var failure = assertThrows(RuntimeException.class, builder::run);
         String message = NestedExceptionUtils.getMostSpecificCause(failure).getMessage();
-        assertTrue(message.matches(".*Spring Boot 3.0 to 4.* 2\\.\\d.*Seata's client.*from-seata.md.*"), message);
+        assertTrue(message.matches(".*Spring Boot 3.5 and 4.* [23]\\.\\d.*Seata's client.*from-seata.md.*"), message);
     }
 
     @Test

@@ -1,9 +1,0 @@
-<!-- Only lists the jars that ../../../test needs to see that the starter refuses Spring Boot 2. -->
-<project xmlns="http://maven.apache.org/POM/4.0.0">
-  <modelVersion>4.0.0</modelVersion>
-  <groupId>accede</groupId><artifactId>accede-spring-boot-2-tests</artifactId><version>1</version>
-  <dependencies>
-    <dependency><groupId>org.junit.platform</groupId><artifactId>junit-platform-console-standalone</artifactId><version>6.1.3</version></dependency>
-    <dependency><groupId>org.springframework.boot</groupId><artifactId>spring-boot-starter-web</artifactId><version>2.7.18</version></dependency>
-  </dependencies>
-</project>
