@@ -8,6 +8,7 @@ import static org.junit.jupiter.api.Assertions.assertTrue;
 import accede.Accede;
 import accede.Action;
 import accede.Outcome;
+import accede.StrictCall;
 import accede.Xid;
 import accede.XidContext;
 import accede.XidDataSource;
@@ -32,6 +33,7 @@ import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CopyOnWriteArrayList;
 import java.util.concurrent.Future;
 import java.util.concurrent.FutureTask;
+import java.util.concurrent.TimeUnit;
 import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.logging.Logger;
 import org.junit.jupiter.api.AfterAll;
@@ -247,5 +249,15 @@ class LateWorkTest {
     void rollbackOnlyAfterABlockRollsBack() throws Exception {
         XidContext.with(xid, () -> XidContext.carry(() -> XidContext.rollBackOnly("asked"))).run();
         assertEquals(Outcome.ROLLED_BACK, ACCEDE.outcome(xid));
+    }
+
+    @Test
+    void asynchronousWaitEndsWhileTheCommonPoolIsBlocked() throws Exception {
+        CompletableFuture<Void> ready = afterRequest(() -> { }, StrictCall::whenReady).call();
+        assertFalse(ready.isDone());
+        Support.whileCommonPoolIsBlocked(() -> {
+            ACCEDE.commit(xid);
+            ready.get(1, TimeUnit.MINUTES);
+        });
     }
 }

@@ -18,6 +18,8 @@ import java.util.List;
 import java.util.Map;
 import java.util.Objects;
 import java.util.concurrent.Callable;
+import java.util.concurrent.CountDownLatch;
+import java.util.concurrent.ForkJoinPool;
 import java.util.concurrent.Future;
 import java.util.concurrent.FutureTask;
 import java.util.concurrent.TimeUnit;
@@ -103,6 +105,21 @@ final class Support {
         var result = new FutureTask<>(work);
         new Thread(result).start();
         return result.get();
+    }
+
+    static void whileCommonPoolIsBlocked(Action<Exception> action) throws Exception {
+        var pool = ForkJoinPool.commonPool();
+        var end = new CountDownLatch(1);
+        try {
+            // Earlier tests may have left spare threads.
+            for (int left = pool.getParallelism() + pool.getPoolSize(); left > 0; left--) {
+                pool.submit(() -> end.await(1, TimeUnit.HOURS));
+            }
+            await("the pool is blocked", () -> pool.getActiveThreadCount() >= pool.getParallelism());
+            action.run();
+        } finally {
+            end.countDown();
+        }
     }
 
     /** Runs the task in a new thread, and returns once it waits for a decision. */

@@ -56,11 +56,13 @@ public final class BackgroundJobs {
 
     /**
      * Whether the code that this frame calls is no part of the job. {@link XidContext#suspend(Work)} takes the context
-     * away on purpose, and the stage of a future that the job completes may be that of any transaction.
+     * away on purpose. The stage of a future that the job completes may be that of any transaction, and so may a task
+     * that borrows its thread.
      */
     private static boolean leavesJob(StackWalker.StackFrame frame) {
         String type = frame.getClassName();
         return type.equals(XidContext.class.getName()) && frame.getMethodName().equals("in")
-                || type.equals(CompletableFuture.class.getName()) && frame.getMethodName().equals("postComplete");
+                || type.equals(CompletableFuture.class.getName()) && frame.getMethodName().equals("postComplete")
+                || TaskLocal.lendsThread(frame);
     }
 }

@@ -91,7 +91,7 @@ final class Coordinator {
         long blocksUntil = start + (blocks == null ? 0 : Math.max(0, blocks.toMillis()));
         long end = blocksUntil + patience.toMillis();
         // A member that hangs must leave time for the others.
-        long share = Math.min(Math.max(patience.toMillis() / count, SHORTEST_ATTEMPT_MS), LONGEST_ATTEMPT_MS);
+        long share = Math.clamp(patience.toMillis() / count, SHORTEST_ATTEMPT_MS, LONGEST_ATTEMPT_MS);
         long pause = FIRST_PAUSE_MS;
         int at = current.get();
         IOException failure = null;
@@ -142,17 +142,16 @@ final class Coordinator {
         if (!bearer.isEmpty()) {
             request.header("Authorization", "Bearer " + bearer);
         }
-        var exchange = http.sendAsync(request.build(), HttpResponse.BodyHandlers.ofString());
+        var exchange = OwnThreads.send(http, request.build());
         try {
             // The request's own timeout would not cover the body.
-            var bounded = exchange.copy().orTimeout(timeoutMs, TimeUnit.MILLISECONDS);
+            var bounded = exchange.orTimeout(timeoutMs, TimeUnit.MILLISECONDS);
             return isInterruptible ? bounded.get() : bounded.join();
         } catch (InterruptedException interrupted) {
             exchange.cancel(true);
             Thread.currentThread().interrupt();
             throw new InterruptedIOException("the thread was interrupted");
         } catch (CompletionException | ExecutionException error) {
-            exchange.cancel(true);
             throw new IOException(describe(error.getCause()), error.getCause());
         }
     }

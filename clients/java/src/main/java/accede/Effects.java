@@ -13,7 +13,7 @@ final class Effects {
             + " another service; call those outside retry";
     private static final String REPEATED_WRITE = "retry cannot repeat an attempt that has committed a write; give each"
             + " local transaction its own retry";
-    private static final ThreadLocal<Effects> CURRENT = new ThreadLocal<>();
+    private static final TaskLocal<Effects> CURRENT = new TaskLocal<>();
 
     private final Effects outer = CURRENT.get();
     /** For each, why the attempt must not be repeated. */

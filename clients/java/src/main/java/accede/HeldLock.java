@@ -12,7 +12,7 @@ import java.util.concurrent.atomic.AtomicReference;
 public final class HeldLock {
     private static final System.Logger LOG = System.getLogger(HeldLock.class.getName());
     /** Apart from the thread's scope, because it lasts through {@code local}. Tasks are handed both. */
-    private static final ThreadLocal<HeldLock> CURRENT = new ThreadLocal<>();
+    private static final TaskLocal<HeldLock> CURRENT = new TaskLocal<>();
 
     final String id;
     private final NamedLock settings;
@@ -41,11 +41,7 @@ public final class HeldLock {
     /** Sets the current thread's lock, and returns the previous one, which the caller must restore. */
     static HeldLock swap(HeldLock lock) {
         HeldLock previous = CURRENT.get();
-        if (lock == null) {
-            CURRENT.remove();
-        } else {
-            CURRENT.set(lock);
-        }
+        CURRENT.set(lock);
         return previous;
     }
 

@@ -75,7 +75,8 @@ final class LateWork {
 
     /** Returns a future that completes when this thread's wait would end. Its stages stay off the poller. */
     CompletableFuture<Void> whenReady() {
-        return watch().isDone() ? CompletableFuture.completedFuture(null) : verdict.thenRunAsync(() -> { });
+        return watch().isDone() ? CompletableFuture.completedFuture(null)
+                : verdict.thenRunAsync(() -> { }, OwnThreads.likeCurrent());
     }
 
     /** Waits for the decision if this thread must, and returns the scope in which it then acts. */

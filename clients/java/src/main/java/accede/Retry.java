@@ -17,7 +17,7 @@ import java.util.function.Predicate;
 /** One attempt of {@link XidContext#retry}, and the connections that it has used. */
 final class Retry {
     private static final System.Logger LOG = System.getLogger(Retry.class.getName());
-    private static final ThreadLocal<Retry> CURRENT = new ThreadLocal<>();
+    private static final TaskLocal<Retry> CURRENT = new TaskLocal<>();
     private static final String ROLLED_BACK = "40000";
     private static final Duration PATIENCE_WITHOUT_DEADLINE = Duration.ofSeconds(10);
     private static final long FIRST_PAUSE_NS = TimeUnit.MILLISECONDS.toNanos(5);
@@ -127,7 +127,7 @@ final class Retry {
     /** Returns false if the thread is interrupted. */
     static boolean sleep(long nanoseconds) {
         try {
-            Thread.sleep(nanoseconds / 1_000_000, (int) (nanoseconds % 1_000_000));
+            Thread.sleep(Duration.ofNanos(nanoseconds));
             return true;
         } catch (InterruptedException interrupted) {
             Thread.currentThread().interrupt();

@@ -11,8 +11,7 @@ import java.util.concurrent.ExecutorService;
 /** The transaction of the current thread: what code inside it can ask for, and ways to pass it to other threads. */
 public final class XidContext {
     private static final System.Logger LOG = System.getLogger(XidContext.class.getName());
-    // Not inheritable: a pool's thread would keep the XID of whichever task caused its creation.
-    private static final ThreadLocal<Scope> CURRENT = new ThreadLocal<>();
+    private static final TaskLocal<Scope> CURRENT = new TaskLocal<>();
 
     private XidContext() {
     }
@@ -236,11 +235,7 @@ public final class XidContext {
     /** Sets the current thread's scope, and returns the previous one, which the caller must restore. */
     static Scope swap(Scope scope) {
         Scope outer = ownScope();
-        if (scope == Scope.NONE) {
-            CURRENT.remove();
-        } else {
-            CURRENT.set(scope);
-        }
+        CURRENT.set(scope == Scope.NONE ? null : scope);
         return outer;
     }
 
