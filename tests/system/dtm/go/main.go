@@ -96,8 +96,7 @@ func local(step string) func(*dtmcli.BranchBarrier) error {
 // Without the barrier: only the progress that the coordinator keeps saves a step from being done twice.
 func flow(wf *workflow.Workflow, input []byte) ([]byte, error) {
 	var results []byte
-	for _, step := range strings.Fields(string(input)) {
-		step := step
+	for step := range strings.FieldsSeq(string(input)) {
 		if step == "die" && mayDie.Load() {
 			os.Exit(0)
 		}
