@@ -37,8 +37,8 @@ declare -A needs=(
     [basics]='postgres mariadb curl' [proxy]='postgres mariadb curl ip'
     [coordinator]='' [client]='' [cluster]='postgres mariadb curl'
     [agent]='postgres mariadb' [system]='postgres mariadb curl ip' [demo]='postgres'
-    [compat]='postgres mariadb java recent-go pip'
-    [packages]='postgres mariadb mysql curl git venv node recent-go java libpq libmariadb nginx'
+    [compat]='postgres mariadb java go pip'
+    [packages]='postgres mariadb mysql curl git venv node go java libpq libmariadb nginx'
     [databases]='postgres mariadb mysql galera pgbouncer curl ip'
     [adapters]='postgres mariadb'
     [brokers]='postgres mariadb librdkafka java nats rabbitmq kafka redis zookeeper'
@@ -305,7 +305,7 @@ traces_in_collector() {
 
 area_browser() {
     suite tests/system:browser
-    with=recent-go builds=tests/system:browser slow task 'traces in the collector' traces_in_collector
+    with=go builds=tests/system:browser slow task 'traces in the collector' traces_in_collector
 }
 
 area_guide() {
@@ -316,7 +316,7 @@ area_guide() {
     suite tm-client/macros:lib
     task packaging tests/packaging/run
     slow alone task 'quick package' ./dev package --quick
-    version='with the quick package' with='recent-go java' ACCEDE_TEST_PACKAGES=$PWD/target/package-quick \
+    version='with the quick package' with='go java' ACCEDE_TEST_PACKAGES=$PWD/target/package-quick \
         after='quick package' slow alone suite tests/system:guide tutorial_works_in_
     # Each of these compiles its dependencies again, for minutes.
     version='in Rust' ACCEDE_TEST_INSTALL=1 slow alone suite tests/system:guide getting_started:: builds_and_runs
@@ -359,7 +359,7 @@ area_kubernetes() {
 }
 
 area_release() {
-    local commit languages='venv pipx node recent-go java' native='package for this machine'
+    local commit languages='venv pipx node go java' native='package for this machine'
     only_in_area task 'crates are packed' pack_crates
     slow alone task 'documentation builds' build_documentation
     slow alone task 'crates compile' packed_crates_compile

@@ -14,7 +14,7 @@ is_polyglot() { [[ " $* " = *' --polyglot '* ]]; }
 # Builds a shop that is not in Rust, if the arguments of the demo ask for one.
 build_other_shop() {
     if is_polyglot "$@"; then
-        need recent-go node venv && "$polyglot_source/build" "$target/debug/polyglot-shop" >&2
+        need go node venv && "$polyglot_source/build" "$target/debug/polyglot-shop" >&2
         return
     fi
     case $(option clients "$@") in
@@ -35,7 +35,7 @@ build_failed() {
 
 need_checkout() {
     local language wanted=(postgres)
-    local -A tools=([python]=venv [node]=node [go]=recent-go [java]=java)
+    local -A tools=([python]=venv [node]=node [go]=go [java]=java)
     for language in "${!tools[@]}"; do
         if [[ " $*" != *' --language'* || " $* " =~ \ --language[=\ ]$language\  ]]; then wanted+=("${tools[$language]}"); fi
     done

@@ -25,9 +25,6 @@ missing_packages() {
         chromium) has chromium || has chromium-browser || has google-chrome || echo chromium ;;
         ip) has ip || echo iproute2 ;;
         faketime) [ -n "$(find /usr/lib* -maxdepth 2 -name faketime)" ] || echo libfaketime ;;
-        java) { has mvn && has javac; } || echo maven default-jdk-headless ;;
-        go | recent-go) has go || echo golang-go ;;
-        node) has node || echo nodejs; has npm || echo npm ;;
         venv | zig) python3 -c 'import ensurepip' 2>/dev/null || echo python3-venv ;;
         libpq) has pg_config && [ -e "$(pg_config --includedir 2>/dev/null)/libpq-fe.h" ] || echo libpq-dev ;;
         # To build mysqlclient, which has no wheels for Linux.
@@ -120,11 +117,13 @@ install_mysql() {
         tests/servers/scripts/mysql-server install "$target/mysql-$1" >&2
 }
 
-# at_least PROGRAM OLDEST FOUND URL: fails if the version that was found is older.
+# at_least NAME OLDEST URL COMMAND…: fails unless the command prints this version or a later one.
 at_least() {
-    printf '%s\n' "$2" "$3" | sort --version-sort --check=quiet && return
-    say "error: $1 $3 is too old for the client packages, which are tested with $2 or later."
-    say "Debian 12 has no newer one; install it from $4, and put it first on the PATH."
+    local found
+    found=$("${@:4}" 2>/dev/null | grep -oE -m 1 '[0-9]+(\.[0-9]+)*' | head -n 1) || true
+    printf '%s\n' "$2" "$found" | sort --version-sort --check=quiet && return
+    say "error: this needs $1 $2 or later, but found ${found:-none}."
+    say "Debian 12 has only an older one; install it from $3, and put it first on the PATH."
     return 1
 }
 
@@ -162,8 +161,13 @@ need_versions() {
     local name
     for name in "$@"; do
         case $name in
-            node) at_least Node.js 20.19 "$(node -p process.versions.node)" https://nodejs.org ;;
-            recent-go) at_least Go 1.25 "$(go env GOVERSION | sed 's/^go//')" https://go.dev/dl ;;
+            venv | pip) at_least Python 3.15 https://www.python.org/downloads python3 --version ;;
+            node) at_least Node.js 26 https://nodejs.org node --version ;;
+            go) at_least Go 1.27 https://go.dev/dl go version ;;
+            java)
+                at_least Java 25 https://adoptium.net javac -version &&
+                    at_least Maven 3.10 https://maven.apache.org mvn --batch-mode --version
+                ;;
         esac || return
     done
 }

@@ -44,7 +44,7 @@ lint() {
 can_lint_while_building() { [ ! -d "$target/debug" ]; }
 
 # Clippy leaves this mark. It is missing if RUSTC_WRAPPER has replaced our wrapper, for example.
-clippy_has_compiled() { grep -qs CLIPPY_ARGS "$target"/debug/deps/accede_core-*.d; }
+clippy_has_compiled() { grep -qs CLIPPY_ARGS "$target"/debug/build/accede-core/*/out/accede_core-*.d; }
 
 lint_after_build() {
     lint_without_compiling

@@ -61,7 +61,8 @@ pub fn binary_for(transactions: u64) -> &'static Path {
 
 fn built(profile: &str) -> PathBuf {
     let test = std::env::current_exe().expect("a test knows its own file");
-    let target = test.ancestors().nth(3).expect("tests lie in target/*/deps");
+    let target = test.ancestors().nth(6);
+    let target = target.expect("tests lie in target/PROFILE/build/PACKAGE/HASH/out");
     let cargo = std::env::var("CARGO").unwrap_or_else(|_| "cargo".into());
     let mut command = Command::new(cargo);
     command.args(["build", "--quiet", "--locked"]);
