@@ -8,6 +8,10 @@ use rustls::crypto::aws_lc_rs as provider;
 #[cfg(not(feature = "rustls-aws-lc-rs"))]
 use rustls::crypto::ring as provider;
 
+#[allow(
+    deprecated,
+    reason = "ring is, but aws-lc-rs would add minutes to every build"
+)]
 pub(crate) fn ensure_default_provider() {
     // This fails if the application has installed a provider, which then stays.
     let _ = provider::default_provider().install_default();

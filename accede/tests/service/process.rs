@@ -89,12 +89,14 @@ async fn rustls_gets_a_provider_unless_the_application_has_chosen_one() -> Resul
 #[ignore = "another test runs it"]
 fn rustls_without_a_provider() {
     let _builder = Accede::builder("front");
+    #[expect(deprecated, reason = "applications and their libraries call it")]
     let _config = ClientConfig::builder();
 }
 
 #[test]
 #[ignore = "another test runs it"]
 fn rustls_with_the_provider_of_the_application() {
+    #[expect(deprecated, reason = "ring is the only provider in this build")]
     let mut own = rustls::crypto::ring::default_provider();
     own.cipher_suites.truncate(1);
     own.install_default().expect("none is installed");

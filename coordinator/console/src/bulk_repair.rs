@@ -14,7 +14,7 @@ use accede_proto::v1::{
 };
 use axum::response::Response;
 use http::StatusCode;
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde::Deserialize;
 use tonic::Status;
 
@@ -93,7 +93,7 @@ fn fingerprint(branches: &[(u64, u32)]) -> u64 {
 }
 
 /// Renders the link from a list of stuck transactions to this page.
-pub(crate) fn link(resource: &str) -> Markup {
+pub(crate) fn link(resource: &str) -> Html {
     let query = serde_urlencoded::to_string([("resource", resource)]).unwrap_or_default();
     html! { a href={ (ADDRESS) "?" (query) } { (TITLE) } }
 }

@@ -1,9 +1,9 @@
 //! The layout shared by all pages: header, menu and footer.
 
 use accede_proto::v1::Viewer;
-use axum::response::{Html, IntoResponse as _, Response};
+use axum::response::{self, IntoResponse as _, Response};
 use http::StatusCode;
-use maud::{DOCTYPE, Markup, html};
+use maud::{DOCTYPE, Html, html};
 use tonic::{Code, Status};
 
 use crate::{
@@ -29,13 +29,13 @@ pub(crate) struct Page {
     pub(crate) title: String,
     /// The page's content. On a page with live updates, each top-level element needs an id, by
     /// which the browser script replaces the element.
-    pub(crate) body: Markup,
+    pub(crate) body: Html,
     pub(crate) status: StatusCode,
     pub(crate) is_live: bool,
 }
 
 impl Page {
-    pub(crate) fn live(title: &str, body: Markup) -> Self {
+    pub(crate) fn live(title: &str, body: Html) -> Self {
         Self {
             title: title.to_owned(),
             body,
@@ -44,7 +44,7 @@ impl Page {
         }
     }
 
-    pub(crate) fn without_updates(title: &str, body: Markup) -> Self {
+    pub(crate) fn without_updates(title: &str, body: Html) -> Self {
         Self {
             is_live: false,
             ..Self::live(title, body)
@@ -107,11 +107,11 @@ impl Page {
                 }
             }
         };
-        (self.status, Html(document.into_string())).into_response()
+        (self.status, response::Html(document.into_string())).into_response()
     }
 }
 
-fn header(address: &str, viewer: Option<&Viewer>) -> Markup {
+fn header(address: &str, viewer: Option<&Viewer>) -> Html {
     let current = MENU
         .iter()
         .rposition(|(start, _)| address.starts_with(start));

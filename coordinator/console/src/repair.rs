@@ -12,7 +12,7 @@ use accede_proto::{
     },
 };
 use axum::response::{IntoResponse as _, Redirect, Response};
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde::Deserialize;
 use tonic::Status;
 
@@ -27,11 +27,7 @@ use crate::{
 const COMPENSATE: &str = "compensate";
 
 /// Renders the repair section for a branch, or nothing if no repair applies.
-pub(crate) fn section(
-    summary: &TransactionSummary,
-    branch: &BranchDetail,
-    rights: Rights,
-) -> Markup {
+pub(crate) fn section(summary: &TransactionSummary, branch: &BranchDetail, rights: Rights) -> Html {
     let (offers, number) = (repairs(summary, branch), branch.branch);
     let problem = branch.problem.clone().unwrap_or_default();
     html! {
@@ -59,12 +55,7 @@ pub(crate) fn section(
     }
 }
 
-fn form(
-    xid: u64,
-    branch: &BranchDetail,
-    offers: &[(RepairVerb, String)],
-    rights: Rights,
-) -> Markup {
+fn form(xid: u64, branch: &BranchDetail, offers: &[(RepairVerb, String)], rights: Rights) -> Html {
     let choice = |value: &str, title: &str, effect: &str| {
         html! {
             label.choice { input type="radio" name="verb" value=(value) required; span { b { (title) } " " (user(effect)) } }
@@ -96,7 +87,7 @@ fn form(
 }
 
 /// Renders the form fields for the operator's name and the reason.
-pub(crate) fn record_fields(rights: Rights) -> Markup {
+pub(crate) fn record_fields(rights: Rights) -> Html {
     html! {
         @if !rights.has_name { label { "Your name (recorded)" input name="by" required maxlength="40"; } }
         label.wide { "Reason (recorded)" input name="reason" required maxlength="300" autocomplete="off"; }

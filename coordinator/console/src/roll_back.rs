@@ -6,7 +6,7 @@ use accede_proto::{
     v1::{Decision, RollBackRequest, transactions_client::TransactionsClient},
 };
 use axum::response::Response;
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde::Deserialize;
 use tonic::Status;
 
@@ -18,7 +18,7 @@ use crate::{
 
 pub(crate) const ADDRESS: &str = "/console/rollback";
 
-pub(crate) fn section(xid: u64, rights: Rights) -> Markup {
+pub(crate) fn section(xid: u64, rights: Rights) -> Html {
     let xid = words::xid(xid);
     html! {
         section #rollback {

@@ -85,7 +85,7 @@ pub fn provider<'a>(name: &'a str, given: &str) -> Option<&'a str> {
 #[must_use]
 pub fn shortened(mut name: String, most_bytes: usize) -> String {
     if name.len() > most_bytes {
-        let end = format!("~{:.16x}", Sha256::digest(&name));
+        let end = format!("~{}", hex::encode(&Sha256::digest(&name)[..8]));
         name.truncate(name.floor_char_boundary(most_bytes - end.len()));
         name += &end;
     }
@@ -144,6 +144,12 @@ pub fn lock_keys(rows: &str) -> impl Iterator<Item = (&str, &str)> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// Coordinators store these names, so they must never change.
+    #[test]
+    fn long_name_ends_in_its_hash() {
+        assert_eq!(shortened("a".repeat(40), 20), "aaa~e33cdf9c7f7120b9");
+    }
 
     #[test]
     fn resource_names_omit_passwords_and_stay_unique() {

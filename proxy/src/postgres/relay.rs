@@ -461,7 +461,7 @@ impl<'a> Relay<'a> {
                 }
                 Doubt::Duplicate(error) => {
                     let [schema, index, detail] =
-                        [b's', b'n', b'D'].map(|tag| error.field(tag).unwrap_or_default());
+                        b"snD".map(|tag| error.field(tag).unwrap_or_default());
                     let duplicate = Duplicate {
                         schema,
                         index,

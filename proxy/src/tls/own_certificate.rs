@@ -11,11 +11,11 @@ use std::{
 
 use accede_connect::{
     certificate::{self, WatchedFiles, read_text},
+    crypto_provider,
     limits::CERTIFICATE_NOTICE,
 };
 use parking_lot::RwLock;
 use rustls::{
-    crypto::ring,
     pki_types::PrivateKeyDer,
     server::{ClientHello, ResolvesServerCert},
     sign::CertifiedKey,
@@ -57,17 +57,16 @@ impl OwnCertificate {
         let new = rcgen::generate_simple_self_signed(["localhost".to_owned()]);
         let new = new.map_err(|error| failed(&error))?;
         let secret = PrivateKeyDer::Pkcs8(new.signing_key.serialize_der().into());
-        let key = CertifiedKey::from_der(vec![new.cert.into()], secret, &ring::default_provider());
+        let key = CertifiedKey::from_der(vec![new.cert.into()], secret, &crypto_provider());
         Ok(Self::new(key.map_err(|error| failed(&error))?))
     }
 
     pub(crate) fn acceptor(self: Arc<Self>) -> TlsAcceptor {
-        let mut config =
-            rustls::ServerConfig::builder_with_provider(ring::default_provider().into())
-                .with_safe_default_protocol_versions()
-                .expect("ring supports the default versions")
-                .with_no_client_auth()
-                .with_cert_resolver(self);
+        let mut config = rustls::ServerConfig::builder_with_provider(crypto_provider().into())
+            .with_safe_default_protocol_versions()
+            .expect("ring supports the default versions")
+            .with_no_client_auth()
+            .with_cert_resolver(self);
         // libpq requires ALPN with sslnegotiation=direct.
         config.alpn_protocols = vec![b"postgresql".to_vec()];
         Arc::new(config).into()
@@ -111,7 +110,7 @@ fn load((chain, key): &Files) -> Result<CertifiedKey, String> {
     let chain = certificate::certificates(&read_text("--tls-certificate", chain)?)
         .map_err(|why| format!("--tls-certificate {}: {why}", chain.display()))?;
     let secret = certificate::private_key(&read_text("--tls-key", key)?).map_err(bad_key)?;
-    CertifiedKey::from_der(chain, secret, &ring::default_provider())
+    CertifiedKey::from_der(chain, secret, &crypto_provider())
         .map_err(|error| bad_key(format!("it does not match --tls-certificate: {error}")))
 }
 

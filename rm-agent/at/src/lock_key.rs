@@ -245,7 +245,7 @@ fn canonical_numeric(value: &[u8]) -> Vec<u8> {
         return value.to_vec();
     };
     let mut weight = i16::from_be_bytes([head[2], head[3]]);
-    let mut digits: Vec<[u8; 2]> = digits.chunks_exact(2).map(|d| [d[0], d[1]]).collect();
+    let mut digits = digits.as_chunks::<2>().0.to_vec();
     while digits.last() == Some(&[0, 0]) {
         digits.pop();
     }

@@ -15,7 +15,7 @@ pub mod sqlite;
 use sqlparser::{
     ast::{
         Assignment, AssignmentTarget, BinaryOperator, Expr, FunctionArg, FunctionArgExpr,
-        FunctionArguments, Insert, SelectItem, SetExpr, Statement, UnaryOperator, Value,
+        FunctionArguments, InTarget, Insert, SelectItem, SetExpr, Statement, UnaryOperator, Value,
     },
     dialect::Dialect,
     parser::Parser,
@@ -294,10 +294,11 @@ impl Named {
                 let values = equal(left, right);
                 self.add(&values);
             }
-            Expr::InList {
+            Expr::In {
                 expr,
-                list,
+                target: InTarget::List(list),
                 negated: false,
+                ..
             } => {
                 let choices: Vec<_> = list.iter().map(|item| equal(expr, item)).collect();
                 if let [row] = &self.rows[..]

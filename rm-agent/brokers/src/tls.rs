@@ -5,12 +5,17 @@
 
 use rustls::crypto::{CryptoProvider, ring};
 
+#[expect(deprecated, reason = "aws-lc-rs would add minutes to every build")]
+fn own_provider() -> CryptoProvider {
+    ring::default_provider()
+}
+
 /// Installs a default rustls crypto provider for clients that need one, unless the application has
 /// installed its own.
 pub fn ensure_default_provider() {
     if CryptoProvider::get_default().is_none() {
         // This fails only if another thread has just installed a provider.
-        let _ = ring::default_provider().install_default();
+        let _ = own_provider().install_default();
     }
 }
 
@@ -19,7 +24,7 @@ pub fn ensure_default_provider() {
 #[cfg(feature = "nats")]
 pub(crate) fn client_config() -> Result<rustls::ClientConfig, rustls::Error> {
     let provider = CryptoProvider::get_default().cloned();
-    let provider = provider.unwrap_or_else(|| ring::default_provider().into());
+    let provider = provider.unwrap_or_else(|| own_provider().into());
     let mut roots = rustls::RootCertStore::empty();
     roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
     let config = rustls::ClientConfig::builder_with_provider(provider)

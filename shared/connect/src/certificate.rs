@@ -11,13 +11,12 @@ use accede_proto::text_file;
 use rustls::{
     CertificateError, RootCertStore,
     client::verify_server_cert_signed_by_trust_anchor,
-    crypto::ring,
     pki_types::{CertificateDer, PrivateKeyDer, UnixTime, pem::PemObject as _},
     server::ParsedCertificate,
 };
 use tokio::time::sleep;
 
-use crate::limits::RELOAD;
+use crate::{crypto_provider, limits::RELOAD};
 
 /// The metric with the time at which a listener's certificate expires.
 pub const EXPIRY_METRIC: &str = "accede_certificate_expiry_timestamp_seconds";
@@ -65,7 +64,7 @@ pub fn verify(
 ) -> Result<(), rustls::Error> {
     let parsed = ParsedCertificate::try_from(certificate)?;
     let at = UnixTime::since_unix_epoch(at);
-    let algorithms = ring::default_provider().signature_verification_algorithms;
+    let algorithms = crypto_provider().signature_verification_algorithms;
     verify_server_cert_signed_by_trust_anchor(&parsed, roots, intermediates, at, algorithms.all)
 }
 

@@ -2,7 +2,7 @@
 
 use std::{fmt, sync::Arc};
 
-use rustls::crypto::{CryptoProvider, ring};
+use rustls::crypto::CryptoProvider;
 use sqlx::{
     ConnectOptions, Connection, Database, Pool,
     mysql::{MySqlConnectOptions, MySqlSslMode},
@@ -12,8 +12,8 @@ use tokio::time::sleep;
 use url::Url;
 
 use crate::{
-    DatabaseUrl, Kind, Secrets, TlsMode, limits::REREAD_SECRETS, password::Password, tunnel,
-    url::Target,
+    DatabaseUrl, Kind, Secrets, TlsMode, crypto_provider, limits::REREAD_SECRETS,
+    password::Password, tunnel, url::Target,
 };
 
 /// The options of sqlx for PostgreSQL or MySQL.
@@ -51,7 +51,7 @@ pub trait Driver: ConnectOptions<Connection: Sized> {
         );
         if CryptoProvider::get_default().is_none() {
             // This fails only if another thread has just installed one.
-            let _ = ring::default_provider().install_default();
+            let _ = crypto_provider().install_default();
         }
     }
 }

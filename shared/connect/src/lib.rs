@@ -9,6 +9,7 @@
 
 pub mod certificate;
 mod clock;
+mod crypto;
 mod driver;
 mod error;
 pub mod limits;
@@ -23,6 +24,7 @@ mod tunnel;
 mod url;
 
 pub use self::{
+    crypto::crypto_provider,
     driver::{Driver, Login},
     error::{Problem, explain, is_mysql_login_error, is_refused_login},
     probe::{HAS_IDENTITY, Health, Probe, Server},

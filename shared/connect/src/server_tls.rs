@@ -11,7 +11,7 @@ use rustls::{
         danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
         verify_server_cert_signed_by_trust_anchor, verify_server_name,
     },
-    crypto::{WebPkiSupportedAlgorithms, ring, verify_tls12_signature, verify_tls13_signature},
+    crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature},
     pki_types::{CertificateDer, ServerName, UnixTime},
     server::ParsedCertificate,
 };
@@ -21,6 +21,7 @@ use tokio_rustls::{TlsConnector, client::TlsStream};
 use crate::{
     DatabaseUrl, TlsMode,
     certificate::{certificates, private_key},
+    crypto_provider,
     error::with_remedy,
     secrets::Certificates,
 };
@@ -90,7 +91,7 @@ fn connector(files: &Certificates, checks_name: bool) -> Result<TlsConnector, St
         let authorities = certificates(pem).map_err(|why| format!("sslrootcert: {why}"))?;
         roots.add_parsable_certificates(authorities);
     }
-    let provider = ring::default_provider();
+    let provider = crypto_provider();
     let verifier = Verifier {
         roots: files.authorities.is_some().then_some(roots),
         checks_name,

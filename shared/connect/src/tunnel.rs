@@ -17,16 +17,14 @@ use std::{
     sync::{Arc, Mutex, PoisonError},
 };
 
-use rustls::{
-    RootCertStore, ServerConfig, crypto::ring, pki_types::PrivateKeyDer,
-    server::WebPkiClientVerifier,
-};
+use rustls::{RootCertStore, ServerConfig, pki_types::PrivateKeyDer, server::WebPkiClientVerifier};
 use tokio::{net::TcpListener, time::sleep};
 use tokio_rustls::TlsAcceptor;
 
 pub use self::failure::{is_tls_failure, is_tunnel_failure};
 use crate::{
-    Authorities, DatabaseUrl, Kind, ServerTls, TlsMode, limits::TUNNEL_ACCEPT_PAUSE, url::Tls,
+    Authorities, DatabaseUrl, Kind, ServerTls, TlsMode, crypto_provider,
+    limits::TUNNEL_ACCEPT_PAUSE, url::Tls,
 };
 
 /// The tunnels never close, because an application may keep a copy of its pool's options.
@@ -150,7 +148,7 @@ fn make_certificate() -> Result<(Tls, TlsAcceptor), Box<dyn std::error::Error + 
     };
     let mut roots = RootCertStore::empty();
     roots.add(new.cert.der().clone())?;
-    let provider = Arc::new(ring::default_provider());
+    let provider = Arc::new(crypto_provider());
     let verifier = WebPkiClientVerifier::builder_with_provider(roots.into(), Arc::clone(&provider));
     let key = PrivateKeyDer::Pkcs8(new.signing_key.serialize_der().into());
     let config = ServerConfig::builder_with_provider(provider)

@@ -186,7 +186,7 @@ impl Participant {
 
     fn take(&mut self, phase: Phase) {
         self.phase = phase;
-        self.reply = Some(phase).filter(|_| phase.outcome().is_none() && !self.is_cut_off);
+        self.reply = (phase.outcome().is_none() && !self.is_cut_off).then_some(phase);
         if phase.outcome().is_some() {
             self.orders.clear();
         }
@@ -302,7 +302,7 @@ impl Skeen {
         if p.has_restarted {
             let side = |cut_off| p.is_cut_off == cut_off;
             let coordinator =
-                Some(state.coordinator.phase).filter(|_| state.coordinator.is_up && side(false));
+                (state.coordinator.is_up && side(false)).then_some(state.coordinator.phase);
             let peers = state
                 .participants
                 .iter()

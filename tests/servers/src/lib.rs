@@ -40,7 +40,6 @@ pub fn is_root() -> bool {
 ///
 /// # Panics
 /// If `ACCEDE_TEST_NO_SKIPS` is set, as it is by `./dev test --all`.
-#[expect(clippy::print_stdout, reason = "it is the output of a test")]
 pub fn skip(reason: &str) {
     let may_skip = std::env::var_os("ACCEDE_TEST_NO_SKIPS").is_none();
     assert!(may_skip, "this test cannot run here: {reason}");

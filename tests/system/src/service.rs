@@ -36,10 +36,6 @@ pub fn arguments() -> Option<Vec<String>> {
 ///
 /// # Panics
 /// If a command cannot be parsed.
-#[expect(
-    clippy::print_stdout,
-    reason = "the parent process reads the results from standard output"
-)]
 pub fn serve<F>(runtime: &Runtime, work: impl Fn(Xid, i64) -> F)
 where
     F: Future<Output = Result<(), String>> + Send + 'static,

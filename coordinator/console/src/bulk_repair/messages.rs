@@ -9,7 +9,7 @@ use accede_explain::{
 };
 use accede_proto::v1::Viewer;
 use axum::response::Response;
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde::Deserialize;
 
 use super::{Step, answer, fingerprint, is_confirmed, result};
@@ -66,7 +66,7 @@ impl RepairForm {
 }
 
 /// Renders the link from a subscription's count of stuck messages to this page.
-pub(crate) fn link(subscription: &str, label: &Markup) -> Markup {
+pub(crate) fn link(subscription: &str, label: &Html) -> Html {
     let query = serde_urlencoded::to_string([("subscription", subscription)]).unwrap_or_default();
     html! { a href={ (ADDRESS) "?" (query) } title=(TITLE) { (label) } }
 }

@@ -8,7 +8,7 @@ use accede_proto::{
     v1::{DatabaseSession, DatabaseWaits, Empty, RowLockStatus, Situation, Waits},
     waits::QUEUED,
 };
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::PageResult;
 use crate::{
@@ -42,7 +42,7 @@ pub(super) async fn page(visit: &Visit) -> PageResult {
 
 /// The queues at rows, and the waits that proxies with held sessions report. They can form a cycle, so
 /// they get a table.
-fn in_databases(all: &DatabaseWaits) -> Markup {
+fn in_databases(all: &DatabaseWaits) -> Html {
     let who = |session: &DatabaseSession| {
         html! {
             @if session.xid == 0 { (user(&waits::session(session))) } @else {
@@ -117,7 +117,7 @@ impl<'a> Tree<'a> {
         }
     }
 
-    fn draw(mut self) -> Markup {
+    fn draw(mut self) -> Html {
         let mut holders: Vec<u64> = self.held.keys().copied().collect();
         holders.sort_by_key(|xid| self.waiters.contains(xid));
         html! {
@@ -134,7 +134,7 @@ impl<'a> Tree<'a> {
         }
     }
 
-    fn behind(&mut self, holder: u64) -> Markup {
+    fn behind(&mut self, holder: u64) -> Html {
         html! {
             @if let Some(rows) = self.held.remove(&holder) { ul { @for (row, more) in rows {
                 @let place = html! { (user(&(self.name_row)(&row.key))) " in " (user(&row.resource)) };
@@ -147,7 +147,7 @@ impl<'a> Tree<'a> {
         }
     }
 
-    fn who(&self, xid: u64) -> Markup {
+    fn who(&self, xid: u64) -> Html {
         let summary = self.known.get(&xid).and_then(|one| one.summary.as_ref());
         html! { span { (parts::xid(xid)) " " (user(summary.map_or("", |summary| &summary.name))) } }
     }

@@ -2,7 +2,7 @@
 
 use accede_explain::{instances::is_on_store, text, words};
 use accede_proto::v1::{Alarm, CoordinatorStatus, Empty, Figures, Search, Situation, Status};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::{PageResult, participants, transactions::OPEN};
 use crate::{
@@ -98,7 +98,7 @@ fn count(all: &CoordinatorStatus, status: Status) -> u64 {
         .unwrap_or(0)
 }
 
-fn stuck_section(stuck: &[Situation], status: &CoordinatorStatus) -> Markup {
+fn stuck_section(stuck: &[Situation], status: &CoordinatorStatus) -> Html {
     let all = count(status, Status::Stuck).max(stuck.len() as u64);
     html! {
         section #needs.alarm {
@@ -116,7 +116,7 @@ fn stuck_section(stuck: &[Situation], status: &CoordinatorStatus) -> Markup {
     }
 }
 
-fn alarm(alarm: &Alarm) -> Markup {
+fn alarm(alarm: &Alarm) -> Html {
     html! {
         section.alarm.warning[!alarm.critical] id=(alarm.name) {
             h2 { (alarm.summary) }

@@ -5,7 +5,7 @@ use std::cmp::Reverse;
 
 use accede_explain::safety;
 use accede_proto::v1::{ProcessList, ResourceStatus};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::PageResult;
 use crate::{
@@ -38,7 +38,7 @@ pub(super) async fn page(visit: &Visit) -> PageResult {
     Ok(Page::live("Participants", body))
 }
 
-fn protection(list: &ProcessList) -> Markup {
+fn protection(list: &ProcessList) -> Html {
     let columns = [
         "Process",
         "Version",
@@ -80,7 +80,7 @@ pub(super) fn sort_problems_first(all: &mut [ResourceStatus]) {
     all.sort_by_key(|one| (one.attached_agents > 0, Reverse(one.waiting_orders > 0)));
 }
 
-pub(super) fn resources<'a>(all: impl Iterator<Item = &'a ResourceStatus>) -> Markup {
+pub(super) fn resources<'a>(all: impl Iterator<Item = &'a ResourceStatus>) -> Html {
     let rows = all.map(|one| {
         [
             resource(&one.name),

@@ -5,7 +5,7 @@ use accede_proto::{
     Xid,
     v1::{GetTransactionRequest, Status, Timeline, TransactionDetail, TransactionSummary},
 };
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::{PageResult, Rights};
 use crate::{
@@ -62,7 +62,7 @@ fn sentences(mut detail: TransactionDetail) -> Vec<String> {
     why(&detail).sentences
 }
 
-fn facts(timeline: &Timeline, summary: &TransactionSummary, detail: &TransactionDetail) -> Markup {
+fn facts(timeline: &Timeline, summary: &TransactionSummary, detail: &TransactionDetail) -> Html {
     let row_locks = detail
         .branches
         .iter()

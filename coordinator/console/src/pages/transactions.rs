@@ -5,7 +5,7 @@ use accede_proto::{
     Xid,
     v1::{Search, Status, WaitsFor},
 };
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde::{Deserialize, Serialize};
 
 use super::{PageResult, Rights, transaction};
@@ -114,7 +114,7 @@ fn choice_label(word: &str) -> String {
     }
 }
 
-fn select<T>(name: &str, given: &str, choices: &Choices<T>) -> Markup {
+fn select<T>(name: &str, given: &str, choices: &Choices<T>) -> Html {
     html! {
         select name=(name) {
             @for (word, _) in choices {

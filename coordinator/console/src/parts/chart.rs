@@ -2,7 +2,7 @@
 
 use accede_explain::text;
 use accede_proto::v1::Figures;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 /// The chart's height, in SVG user units.
 const HEIGHT: u64 = 200;
@@ -17,7 +17,7 @@ pub(crate) struct Chart {
 }
 
 impl Chart {
-    pub(crate) fn draw(&self, history: &[Figures]) -> Markup {
+    pub(crate) fn draw(&self, history: &[Figures]) -> Html {
         let values = history.iter().map(self.value);
         let (peak, now) = (
             values.clone().max().unwrap_or(0),
@@ -43,7 +43,7 @@ impl Chart {
     }
 }
 
-fn rounded(thousandths: u64) -> Markup {
+fn rounded(thousandths: u64) -> Html {
     match thousandths {
         ..10_000 => html! { (((thousandths + 5) / 10) as f64 / 100.0) },
         _ => super::number((thousandths + 500) / 1_000),

@@ -1,12 +1,12 @@
 //! Shows the changed rows that prevent a branch from being undone.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::{table, user};
 
 /// Renders the agent's description of the changed rows as a table if it parses unambiguously, and
 /// as plain text otherwise.
-pub(crate) fn rows(difference: &str) -> Markup {
+pub(crate) fn rows(difference: &str) -> Html {
     html! {
         @if let Some(rows) = read(difference) {
             @let heads = ["Row", "Column", "Before the branch", "After the branch", "At the last attempt"];

@@ -6,7 +6,7 @@
 
 use accede_explain::{text, words};
 use accede_proto::v1::{BranchDetail, BranchTimeline, Decision, Timeline, TransactionSummary};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::{duration, resource, user};
 
@@ -84,7 +84,7 @@ impl Scale {
     }
 
     /// Draws a bar for a time span. It has a minimum width, so that even an instant is visible.
-    fn bar(&self, class: &str, from: Option<u64>, to: Option<u64>) -> Markup {
+    fn bar(&self, class: &str, from: Option<u64>, to: Option<u64>) -> Html {
         html! {
             @if let Some(from) = from.map(|ms| self.at(ms)) {
                 @let width = (self.at(to.unwrap_or(self.last)) - from).max(0.6);
@@ -102,7 +102,7 @@ pub(crate) fn section(
     timeline: &Timeline,
     summary: &TransactionSummary,
     branches: &[BranchDetail],
-) -> Markup {
+) -> Html {
     let scale = Scale::of(timeline);
     let (marks, decision) = (scale.marks(), words::decision_word(summary.decision()));
     let line = |class: &str, x| html! { line class=(class) x1=(percent(x)) x2=(percent(x)) y1="0" y2="100%" {} };
@@ -150,7 +150,7 @@ fn lane(
     decided: Option<u64>,
     branch: &BranchDetail,
     times: &BranchTimeline,
-) -> Markup {
+) -> Html {
     let first = |times: [Option<u64>; 3]| times.into_iter().flatten().min();
     let owed = decided.filter(|at| times.over.is_none_or(|over| over > *at));
     html! {
@@ -169,7 +169,7 @@ fn result(
     decided: Option<u64>,
     branch: &BranchDetail,
     times: &BranchTimeline,
-) -> Markup {
+) -> Html {
     let between = |from: Option<u64>, to: Option<u64>| to?.checked_sub(from?).map(duration);
     html! {
         @if let Some(time) = between(times.queued, times.joined) { "waited " (time) " for row locks, " }
@@ -189,7 +189,7 @@ fn result(
     }
 }
 
-fn legend() -> Markup {
+fn legend() -> Html {
     let bars = [
         ("wait", "waiting for row locks"),
         ("work", "working"),

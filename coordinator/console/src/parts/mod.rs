@@ -8,10 +8,10 @@ pub(crate) mod situation;
 
 use accede_explain::{escape, text, words};
 use accede_proto::v1::Status;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 /// Renders untrusted text, so that it cannot reorder the surrounding line or hide part of itself.
-pub(crate) fn user(text: &str) -> Markup {
+pub(crate) fn user(text: &str) -> Html {
     html! { bdi { (visible(text)) } }
 }
 
@@ -21,35 +21,35 @@ pub(crate) fn visible(text: &str) -> String {
 }
 
 /// Renders a number with thousands separators, such as `1,048,576`.
-pub(crate) fn number(value: impl Into<u64>) -> Markup {
+pub(crate) fn number(value: impl Into<u64>) -> Html {
     match value.into() {
         small @ ..1_000 => html! { (small) },
         large => html! { (number(large / 1_000)) (format_args!(",{:03}", large % 1_000)) },
     }
 }
 
-pub(crate) fn duration(ms: u64) -> Markup {
+pub(crate) fn duration(ms: u64) -> Html {
     html! { (text::duration(ms).replace(' ', "\u{a0}")) }
 }
 
-pub(crate) fn xid(bits: u64) -> Markup {
+pub(crate) fn xid(bits: u64) -> Html {
     let name = words::waiter(bits);
     html! { @if bits == 0 { (name) } @else { a.xid href={ "/console/tx/" (name) } { (name) } } }
 }
 
 /// Renders a status as a word and a symbol, so that it never relies on colour alone.
-pub(crate) fn status(status: Status) -> Markup {
+pub(crate) fn status(status: Status) -> Html {
     let word = words::status_word(status);
     html! { span.st.(word) { (word.replace("-back", " back")) } }
 }
 
 /// Renders a count of agents, highlighting zero.
-pub(crate) fn agents(count: usize) -> Markup {
+pub(crate) fn agents(count: usize) -> Html {
     html! { @if count == 0 { span.st.stuck { "none" } } @else { (count) } }
 }
 
 /// Renders a resource name as a link to the transactions that have a branch on it.
-pub(crate) fn resource(name: &str) -> Markup {
+pub(crate) fn resource(name: &str) -> Html {
     let query = serde_urlencoded::to_string([("resource", name)]).unwrap_or_default();
     html! { a href={ "/console/tx?" (query) } { (user(name)) } }
 }
@@ -58,9 +58,9 @@ pub(crate) fn resource(name: &str) -> Markup {
 /// becomes a card whose cells show their headings.
 pub(crate) fn table<const N: usize>(
     heads: [&str; N],
-    rows: impl IntoIterator<Item = [Markup; N]>,
+    rows: impl IntoIterator<Item = [Html; N]>,
     if_empty: &str,
-) -> Markup {
+) -> Html {
     let heads = heads.map(|head| {
         (
             head.trim_start_matches('#'),

@@ -4,7 +4,7 @@ use accede_explain::text;
 use accede_proto::v1::{
     BranchDetail, Decision, PlannedStep, TransactionSummary, roll_back_reason::Code,
 };
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::{table, user, visible};
 
@@ -20,7 +20,7 @@ pub(crate) fn section(
     steps: &[PlannedStep],
     summary: &TransactionSummary,
     branches: &[BranchDetail],
-) -> Markup {
+) -> Html {
     let failed = failed_branch(steps, summary);
     let state = |step: &PlannedStep| {
         let branch = branches.iter().find(|branch| branch.branch == step.branch);

@@ -2,11 +2,11 @@
 
 use accede_explain::words;
 use accede_proto::v1::{Decision, Mode, Situation, WaitsFor};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::{duration, status, user, xid};
 
-pub(crate) fn table(all: &[Situation], if_empty: &str) -> Markup {
+pub(crate) fn table(all: &[Situation], if_empty: &str) -> Html {
     let rows = all.iter().filter_map(|situation| {
         let summary = situation.summary.as_ref()?;
         Some([
@@ -24,7 +24,7 @@ pub(crate) fn table(all: &[Situation], if_empty: &str) -> Markup {
     )
 }
 
-pub(crate) fn waits_for(situation: &Situation) -> Markup {
+pub(crate) fn waits_for(situation: &Situation) -> Html {
     let resource = user(&situation.resource);
     let lock = situation
         .summary

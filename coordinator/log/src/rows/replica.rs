@@ -108,7 +108,7 @@ impl Instance {
                     "the snapshot at row {index} cannot be read ({why})"
                 ))
             })?;
-            self.update(|state| state.lead = Some(lead).filter(|_| base.row.kind == Kind::ENTRIES));
+            self.update(|state| state.lead = (base.row.kind == Kind::ENTRIES).then_some(lead));
         }
         Ok(Tail::new(base.row, self.0.config.remembered_bytes))
     }

@@ -54,7 +54,7 @@ impl Instance {
     /// Keeps this instance's row and its list of the others up to date.
     pub(super) async fn send_beats(self) {
         let mut database = self.connection();
-        for beat in 1.. {
+        for beat in 1..=u64::MAX {
             // The log's own connection reports what is wrong with the database.
             if let Err(error) = self.beat(&mut database, beat).await {
                 tracing::debug!(%error, "cannot update the list of instances");

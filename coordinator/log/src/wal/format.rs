@@ -164,12 +164,12 @@ impl<'a> PrefixChecksums<'a> {
     fn prefixes(&self) -> &[u32] {
         self.prefixes.get_or_init(|| {
             let mut hasher = Hasher::new();
-            let after = |part| {
+            let after = |part: &[u8; PREFIX_STEP]| {
                 hasher.update(part);
                 hasher.clone().finalize()
             };
-            let parts = self.segment.chunks_exact(PREFIX_STEP).map(after);
-            [0].into_iter().chain(parts).collect()
+            let (parts, _) = self.segment.as_chunks::<PREFIX_STEP>();
+            [0].into_iter().chain(parts.iter().map(after)).collect()
         })
     }
 

@@ -189,7 +189,7 @@ impl Clients {
 }
 
 fn hash(token: &str) -> String {
-    format!("{:x}", Sha256::digest(token))
+    hex::encode(Sha256::digest(token))
 }
 
 /// Builds the line of the clients file for a client with this token.

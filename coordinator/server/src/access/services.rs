@@ -4,7 +4,7 @@
 //! No error quotes the file, because any part of it may be a secret.
 
 use base64::{Engine as _, prelude::BASE64_STANDARD};
-use hmac::{Hmac, Mac as _};
+use hmac::{Hmac, KeyInit as _, Mac as _};
 use http::{HeaderMap, HeaderName, HeaderValue};
 use sha2::Sha256;
 use toml::{Table, Value};

@@ -2,12 +2,14 @@
 
 use std::{io, path::Path, sync::Arc, time::Duration};
 
-use accede_connect::certificate::{self, private_key};
+use accede_connect::{
+    certificate::{self, private_key},
+    crypto_provider,
+};
 use accede_log::cluster::Connection;
 use rustls::{
     ClientConfig, RootCertStore,
     client::verify_server_name,
-    crypto::ring,
     pki_types::{CertificateDer, PrivateKeyDer},
     server::{NoClientAuth, ParsedCertificate, WebPkiClientVerifier, danger::ClientCertVerifier},
 };
@@ -127,7 +129,7 @@ impl Tls {
         roots: Arc<RootCertStore>,
         verifier: Arc<dyn ClientCertVerifier>,
     ) -> Result<(TlsAcceptor, TlsConnector), BoxError> {
-        let provider = Arc::new(ring::default_provider());
+        let provider = Arc::new(crypto_provider());
         let mut server = rustls::ServerConfig::builder_with_provider(Arc::clone(&provider))
             .with_safe_default_protocol_versions()?
             .with_client_cert_verifier(verifier)
@@ -182,7 +184,7 @@ fn client_verifier(roots: &Arc<RootCertStore>) -> Result<Arc<dyn ClientCertVerif
     if roots.is_empty() {
         return Ok(Arc::new(NoClientAuth));
     }
-    let provider = Arc::new(ring::default_provider());
+    let provider = Arc::new(crypto_provider());
     let builder = WebPkiClientVerifier::builder_with_provider(Arc::clone(roots), provider);
     Ok(builder.allow_unauthenticated().build()?)
 }

@@ -2,6 +2,7 @@
 
 use std::{net::SocketAddr, sync::Arc};
 
+use accede_connect::crypto_provider;
 use accede_proto::v1::{StepCall, StepResult, saga_step_server};
 use axum::{
     Json, Router,
@@ -18,7 +19,7 @@ use hyper_util::{
 use rcgen::{
     BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair, date_time_ymd,
 };
-use rustls::{ServerConfig, crypto::ring, pki_types::PrivateKeyDer};
+use rustls::{ServerConfig, pki_types::PrivateKeyDer};
 use serde_json::Value;
 use tokio::{
     io::{AsyncRead, AsyncWrite},
@@ -60,7 +61,7 @@ impl Authority {
         let key = KeyPair::generate().expect("a key");
         let signed = params.signed_by(&key, &self.0).expect("signed");
         let key = PrivateKeyDer::try_from(key.serialize_der()).expect("a key");
-        let mut config = ServerConfig::builder_with_provider(Arc::new(ring::default_provider()))
+        let mut config = ServerConfig::builder_with_provider(Arc::new(crypto_provider()))
             .with_safe_default_protocol_versions()
             .expect("versions")
             .with_no_client_auth()

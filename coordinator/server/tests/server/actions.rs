@@ -11,7 +11,7 @@ use axum::{
     routing::post,
 };
 use base64::{Engine as _, prelude::BASE64_STANDARD};
-use hmac::{Hmac, Mac as _};
+use hmac::{Hmac, KeyInit as _, Mac as _};
 use tokio::{net::TcpListener, sync::mpsc};
 use tonic::transport::Channel;
 

@@ -26,7 +26,7 @@ impl Gateway {
     /// Writes the example routes file with the demo's token, and with `from` replaced by `to`.
     pub(crate) fn write_routes(&self, from: &str, to: &str) -> Result<()> {
         let text = include_str!("../../gateway/routes.toml")
-            .replace(&"0".repeat(64), &format!("{:x}", Sha256::digest(TOKEN)));
+            .replace(&"0".repeat(64), &hex::encode(Sha256::digest(TOKEN)));
         // Write and rename, so that the gateway never reads a partial file.
         let new = self.file.with_extension("new");
         fs::write(&new, text.replace("20s", "8s").replace(from, to))?;

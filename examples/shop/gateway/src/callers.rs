@@ -57,7 +57,7 @@ pub(crate) async fn admit(
         .get(AUTHORIZATION)
         .and_then(|value| value.as_bytes().strip_prefix(b"Bearer "));
     let Some((caller, limiter)) =
-        token.and_then(|token| callers.get(&format!("{:x}", Sha256::digest(token))))
+        token.and_then(|token| callers.get(&hex::encode(Sha256::digest(token))))
     else {
         return (
             StatusCode::UNAUTHORIZED,

@@ -446,7 +446,8 @@ fn plain_table(factor: &TableFactor) -> Result<(TableName, String), Unsupported>
         json_path: None,
         sample: None,
         // Index hints are allowed: they are copied with the table's name wherever it is used.
-        index_hints: _,
+        index_directives: _,
+        inheritance: None,
     } = factor
     else {
         return Err(several());

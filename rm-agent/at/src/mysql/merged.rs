@@ -4,8 +4,8 @@
 use std::ops::ControlFlow;
 
 use sqlparser::ast::{
-    Expr, Function, FunctionArg, FunctionArgExpr, FunctionArguments, GroupByExpr, Query, Select,
-    SelectItem, Visit as _, Visitor, visit_expressions,
+    Expr, Function, FunctionArg, FunctionArgExpr, FunctionArguments, GroupByExpr, InTarget, Query,
+    Select, SelectItem, Visit as _, Visitor, visit_expressions,
 };
 
 use super::analysis::{Reader, ident};
@@ -99,7 +99,12 @@ fn lone_extreme(select: &Select) -> Option<Needed> {
         match expr {
             Expr::Identifier(_) | Expr::CompoundIdentifier(_) => columns += 1,
             Expr::Function(function) if is_aggregate(function) => aggregates.push(function.clone()),
-            Expr::Subquery(_) | Expr::InSubquery { .. } | Expr::Exists { .. } => {
+            Expr::Subquery(_)
+            | Expr::In {
+                target: InTarget::Subquery(_),
+                ..
+            }
+            | Expr::Exists { .. } => {
                 return ControlFlow::Break(());
             }
             _ => {}

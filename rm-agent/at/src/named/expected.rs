@@ -2,7 +2,7 @@
 //! which another transaction's undo may still bring back or remove.
 
 use sqlparser::ast::{
-    BinaryOperator, Expr, Insert, ObjectName, OnConflictAction, OnInsert, SetExpr,
+    BinaryOperator, Expr, InTarget, Insert, ObjectName, OnConflictAction, OnInsert, SetExpr,
     SqliteOnConflict, Statement, TableFactor, TableObject, UnaryOperator,
 };
 
@@ -86,8 +86,8 @@ fn listed(condition: &Expr) -> usize {
             let each = alternatives(condition).into_iter().map(listed);
             each.fold(0, usize::saturating_add)
         }
-        Expr::InList {
-            list,
+        Expr::In {
+            target: InTarget::List(list),
             negated: false,
             ..
         } => list.len(),

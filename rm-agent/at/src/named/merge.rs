@@ -24,8 +24,7 @@ pub(crate) fn target(merge: &Merge) -> Option<TableName> {
         return None;
     };
     match &parts(name)?[..] {
-        // The parser takes the keyword in `MERGE INTO ONLY t` for the table's name.
-        [name] if name != "only" => Some(TableName {
+        [name] => Some(TableName {
             schema: None,
             name: name.clone(),
         }),

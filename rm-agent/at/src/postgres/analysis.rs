@@ -5,7 +5,7 @@ use std::ops::Range;
 use sqlparser::{
     ast::{
         Assignment, AssignmentTarget, Delete, FromTable, ObjectName, SetExpr, Statement,
-        TableFactor, TableWithJoins,
+        TableFactor, TableInheritance, TableWithJoins,
     },
     dialect::PostgreSqlDialect,
 };
@@ -112,8 +112,8 @@ impl Reader<'_> {
     }
 
     /// Returns the spans to hide from the parser because it does not fully support them: locking
-    /// clauses, OVERRIDING, subscripts in assignments, Unicode string marks, and the target of ON
-    /// CONFLICT, which holds only columns, immutable expressions and names.
+    /// clauses, subscripts in assignments, Unicode string marks, and the target of ON CONFLICT,
+    /// which holds only columns, immutable expressions and names.
     fn spans_to_blank(&self, locks: &[LockingClause]) -> Vec<Range<usize>> {
         let mut spans: Vec<Range<usize>> = locks.iter().map(|lock| lock.span.clone()).collect();
         let conflict = (1..self.tokens.len()).find(|&i| {
@@ -123,15 +123,6 @@ impl Reader<'_> {
             && let Some(action) = self.find(conflict, "DO")
         {
             spans.push(self.tokens[conflict].span.end..self.tokens[action].span.start);
-        }
-        let overriding = (2..self.tokens.len()).find(|&i| {
-            self.tokens[i].depth == 0
-                && self.word_at(i, "VALUE")
-                && (self.word_at(i - 1, "SYSTEM") || self.word_at(i - 1, "USER"))
-                && self.word_at(i - 2, "OVERRIDING")
-        });
-        if let Some(value) = overriding {
-            spans.push(self.tokens[value - 2].span.start..self.tokens[value].span.end);
         }
         spans.extend(self.subscripts());
         spans.extend(self.unicode_marks());
@@ -155,7 +146,6 @@ impl Reader<'_> {
             ));
         };
         let main = self.main_keyword("DELETE")?;
-        self.refuse_only_keyword(main + 2)?;
         let (table, reference) = single_table(table)?;
         let mut write = self.simple_write(
             WriteKind::Delete,
@@ -221,17 +211,6 @@ impl Reader<'_> {
 
     pub(crate) fn main_keyword(&self, word: &str) -> Result<usize, Unsupported> {
         self.find(0, word).ok_or_else(|| self.parser_mismatch())
-    }
-
-    /// Refuses ONLY, which the parser would take for a table name.
-    pub(crate) fn refuse_only_keyword(&self, index: usize) -> Result<(), Unsupported> {
-        if self.word_at(index, "ONLY") {
-            return Err(Unsupported::new(
-                "ONLY is not supported",
-                "remove it, since tables with inheritance children are refused anyway",
-            ));
-        }
-        Ok(())
     }
 }
 
@@ -307,12 +286,13 @@ pub(crate) fn plain_table(
         partitions,
         json_path: None,
         sample: None,
-        index_hints,
+        index_directives,
+        inheritance: _,
     } = factor
     else {
         return Ok(None);
     };
-    if !(with_hints.is_empty() && partitions.is_empty() && index_hints.is_empty()) {
+    if !(with_hints.is_empty() && partitions.is_empty() && index_directives.is_empty()) {
         return Ok(None);
     }
     let table = table_name(name)?;
@@ -325,6 +305,16 @@ pub(crate) fn plain_table(
 }
 
 pub(crate) fn single_table(table: &TableWithJoins) -> Result<(TableName, String), Unsupported> {
+    if let TableFactor::Table {
+        inheritance: Some(TableInheritance::Only { .. }),
+        ..
+    } = &table.relation
+    {
+        return Err(Unsupported::new(
+            "ONLY is not supported",
+            "remove it, since tables with inheritance children are refused anyway",
+        ));
+    }
     match plain_table(&table.relation)? {
         Some((name, reference)) if table.joins.is_empty() => Ok((name, quote(&reference))),
         _ => Err(Unsupported::new(

@@ -107,10 +107,6 @@ impl<'a> Part<'a, '_> {
             }
             _ => return self.unparsed(sql, verb),
         };
-        // The parser takes the keyword in `FROM ONLY t` for the table's name.
-        if table.name == "only" {
-            return self.unparsed(sql, verb);
-        }
         (expected.which == RowSelection::Searched).then_some(Search {
             sql,
             table: Some(table),

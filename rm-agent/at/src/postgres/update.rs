@@ -1,7 +1,7 @@
 //! Analyzes UPDATE, including UPDATE … FROM.
 
 use sqlparser::ast::{
-    JoinConstraint, JoinOperator, TableFactor, TableWithJoins, Update, UpdateTableFromKind,
+    Join, JoinConstraint, JoinOperator, TableFactor, TableWithJoins, Update, UpdateTableFromKind,
 };
 
 use super::analysis::{Reader, assigned_columns, single_table, table_name};
@@ -17,7 +17,6 @@ impl Reader<'_> {
     pub(crate) fn update(&self, update: &Update, uses: Uses) -> Result<Analysis, Unsupported> {
         self.no_reserved_names()?;
         let main = self.main_keyword("UPDATE")?;
-        self.refuse_only_keyword(main + 1)?;
         let (table, reference) = single_table(&update.table)?;
         let set = self
             .find(main, "SET")
@@ -91,6 +90,21 @@ fn has_alias(factor: &TableFactor) -> bool {
     matches!(factor, TableFactor::Table { alias: Some(_), .. })
 }
 
+/// Whether `*` shows the columns on which two tables are joined only once.
+fn merges_columns(join: &Join) -> bool {
+    let (JoinOperator::Join(constraint)
+    | JoinOperator::Inner(constraint)
+    | JoinOperator::Left(constraint)
+    | JoinOperator::LeftOuter(constraint)
+    | JoinOperator::Right(constraint)
+    | JoinOperator::RightOuter(constraint)
+    | JoinOperator::FullOuter(constraint)) = &join.join_operator
+    else {
+        return false;
+    };
+    !matches!(constraint, JoinConstraint::On(_) | JoinConstraint::None)
+}
+
 /// Returns the names of a FROM clause's row sources, in the order in which `*` expands them.
 fn row_sources(from: &[TableWithJoins]) -> Result<Vec<String>, Unsupported> {
     let unclear = || {
@@ -101,19 +115,7 @@ fn row_sources(from: &[TableWithJoins]) -> Result<Vec<String>, Unsupported> {
     };
     let mut names = Vec::new();
     for source in from {
-        let merges_columns = source.joins.iter().any(|join| {
-            matches!(
-                &join.join_operator,
-                JoinOperator::Join(JoinConstraint::Using(_) | JoinConstraint::Natural)
-                    | JoinOperator::Inner(JoinConstraint::Using(_) | JoinConstraint::Natural)
-                    | JoinOperator::Left(JoinConstraint::Using(_) | JoinConstraint::Natural)
-                    | JoinOperator::LeftOuter(JoinConstraint::Using(_) | JoinConstraint::Natural)
-                    | JoinOperator::Right(JoinConstraint::Using(_) | JoinConstraint::Natural)
-                    | JoinOperator::RightOuter(JoinConstraint::Using(_) | JoinConstraint::Natural)
-                    | JoinOperator::FullOuter(JoinConstraint::Using(_) | JoinConstraint::Natural)
-            )
-        });
-        if merges_columns {
+        if source.joins.iter().any(merges_columns) {
             return Err(unclear());
         }
         for factor in

@@ -100,6 +100,7 @@ async fn nats() -> Result<()> {
     Shop::new(&url).await?.is_refused("has no stream").await?;
     // Install a rustls crypto provider only now, for the test's own NATS client. The code under
     // test must not have installed one.
+    #[expect(deprecated, reason = "ring is the only provider in this build")]
     let installed = rustls::crypto::ring::default_provider().install_default();
     ensure!(installed.is_ok(), "the application can still choose");
     let nats = async_nats::jetstream::new(async_nats::connect(server.address()).await?);

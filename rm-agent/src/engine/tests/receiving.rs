@@ -77,7 +77,7 @@ impl<DB: TestDatabase> MessageHandler for Counting<DB> {
         let fails = |left: usize| left.checked_sub(1);
         match self
             .failures
-            .fetch_update(Ordering::SeqCst, Ordering::SeqCst, fails)
+            .try_update(Ordering::SeqCst, Ordering::SeqCst, fails)
         {
             Ok(_) => Err(HandlerError::retry("come back")),
             Err(_) => Ok(()),

@@ -83,7 +83,9 @@ impl Credentials {
             Some(file) => certificates("CA", file)?,
             None => rustls_native_certs::load_native_certs().certs,
         });
-        let config = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
+        #[expect(deprecated, reason = "aws-lc-rs would add minutes to every build")]
+        let provider = ring::default_provider();
+        let config = ClientConfig::builder_with_provider(Arc::new(provider))
             .with_safe_default_protocol_versions()
             .map_err(|error| error.to_string())?
             .with_root_certificates(roots);

@@ -228,7 +228,6 @@ impl World {
 }
 
 impl Drop for World {
-    #[allow(clippy::print_stderr, reason = "it belongs to the panic's message")]
     fn drop(&mut self) {
         if std::thread::panicking() {
             eprintln!("after: {}", self.history.join("; "));

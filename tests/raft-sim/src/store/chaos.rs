@@ -216,10 +216,6 @@ fn run(seed: u64, flaw: Option<Flaw>) -> Result<Outcome, String> {
 }
 
 /// Checks that a default seed fails with one of these messages.
-#[expect(
-    clippy::print_stdout,
-    reason = "the seeds show how easily a bug is found"
-)]
 fn assert_found(bug: impl std::fmt::Debug, flaw: Option<Flaw>, messages: &[&str]) {
     let is_meant = |why: &String| messages.iter().any(|words| why.contains(words));
     let found = DEFAULT_SEEDS

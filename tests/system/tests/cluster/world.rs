@@ -425,7 +425,6 @@ impl World {
 impl Drop for World {
     /// Prints the end of each member's log, which is shown if the test fails, and checks that none
     /// contains the store's password.
-    #[expect(clippy::print_stdout, reason = "the test's own output")]
     fn drop(&mut self) {
         for member in 0..4 {
             let log = self.log(member);

@@ -140,7 +140,6 @@ pub(crate) fn server(name: &str) -> Command {
     server
 }
 
-#[expect(clippy::print_stderr, reason = "shown only if the test fails")]
 fn show(line: &str) {
     if !line.starts_with('\t') {
         eprintln!("{line}");

@@ -173,7 +173,6 @@ impl Shop {
     }
 
     /// Repeats a request until it is within the limit, and returns its lowest count in milliseconds.
-    #[expect(clippy::print_stdout, reason = "a failure shows which step has waited")]
     async fn count(&mut self, request: Request, limit: f64) -> Result<f64> {
         let (simulation, mut lowest) = (Arc::clone(&self.simulation), f64::INFINITY);
         for _ in 0..ATTEMPTS {

@@ -2,6 +2,7 @@
 
 use std::{path::Path, sync::Arc};
 
+use accede_connect::crypto_provider;
 use accede_proxy_wire::postgres::startup::TLS_REQUEST;
 use accede_test_servers::{postgres::managed_tls, relay::Stream};
 use anyhow::Result;
@@ -14,7 +15,6 @@ use tokio_rustls::{
     client::TlsStream,
     rustls::{
         ClientConfig, RootCertStore,
-        crypto::ring,
         pki_types::{CertificateDer, pem::PemObject as _},
     },
 };
@@ -52,7 +52,7 @@ async fn open(port: u16) -> Result<Box<dyn Stream>> {
 pub(crate) async fn handshake<S: Stream>(stream: S, ca: &Path) -> Result<TlsStream<S>> {
     let mut roots = RootCertStore::empty();
     roots.add(CertificateDer::from_pem_file(ca)?)?;
-    let mut config = ClientConfig::builder_with_provider(ring::default_provider().into())
+    let mut config = ClientConfig::builder_with_provider(crypto_provider().into())
         .with_safe_default_protocol_versions()?
         .with_root_certificates(roots)
         .with_no_client_auth();

@@ -11,10 +11,11 @@ use std::{
     vec,
 };
 
+use accede_connect::crypto_provider;
 use futures_util::future::BoxFuture;
 use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
 use hyper_util::client::legacy::connect::{HttpConnector, dns::Name};
-use rustls::{CertificateError, ClientConfig, RootCertStore, crypto::ring};
+use rustls::{CertificateError, ClientConfig, RootCertStore};
 
 use crate::{
     access::add_authorities,
@@ -80,7 +81,7 @@ impl Trust {
                     .to_owned(),
             );
         }
-        let config = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
+        let config = ClientConfig::builder_with_provider(Arc::new(crypto_provider()))
             .with_safe_default_protocol_versions()
             .map_err(|error| error.to_string())?;
         Ok(Self(

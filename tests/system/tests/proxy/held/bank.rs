@@ -248,10 +248,7 @@ async fn survive(
         let is_chosen = |kill: &_| setting("ACCEDE_TEST_ALL_KILLS", 0) == 1 || usual.contains(kill);
         for kill @ (_, point, victim) in kills.into_iter().flatten().filter(is_chosen) {
             let (tripwire, arrives) = (&bank.sides[side].tripwire, random.random_bool(0.7));
-            #[allow(clippy::print_stdout, reason = "a failed test shows which kill it was")]
-            {
-                println!("seed {seed}, side {side}: {kill:?}; the paused bytes arrive: {arrives}");
-            }
+            println!("seed {seed}, side {side}: {kill:?}; the paused bytes arrive: {arrives}");
             tripwire.arm(point, &[exchange]);
             let disturb = async |processes: &mut Processes| {
                 tripwire.reached().await?;

@@ -80,7 +80,7 @@ async fn crash_at_each_point(kills_proxy: bool, statements: &[&str]) -> Result<(
                 request: message,
                 ..
             } = connection;
-            let mut database = Some(database).filter(|_| point != Point::Lost);
+            let mut database = (point != Point::Lost).then_some(database);
             if let Some(database) = database.take_if(|_| point == Point::Unanswered) {
                 deliver(database, &message).await?;
             }

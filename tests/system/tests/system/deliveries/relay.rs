@@ -19,7 +19,7 @@ async fn silence_reads(mut connection: Connection, silenced: Arc<AtomicU32>) -> 
         direction == Direction::Request
             && contains(bytes, "SELECT id FROM accede_outbox")
             && silenced
-                .fetch_update(SeqCst, SeqCst, |left| left.checked_sub(1))
+                .try_update(SeqCst, SeqCst, |left| left.checked_sub(1))
                 .is_ok()
     };
     connection.forward_until(is_silenced).await?;
