@@ -10,7 +10,7 @@ from pathlib import Path
 
 import differences
 from django.test.runner import DiscoverRunner
-from django_suite import OnPostgres, run_tests_in
+from django_suite import OnPostgres, hook_django, run_tests_in
 from support import HELD_DIRECT_URL
 
 PLAIN_RESULTS = Path(os.environ["ACCEDE_TEST_WORK"], "django-plain.json")
@@ -48,6 +48,7 @@ class PlainRunner(DiscoverRunner):
 
 class Runner(DiscoverRunner):
     def setup_databases(self, **options):
+        hook_django()
         databases = super().setup_databases(**options)
         self._held = Held()
         run_tests_in(self._held)

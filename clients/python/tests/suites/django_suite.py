@@ -13,12 +13,14 @@ from contextlib import ExitStack, suppress
 import differences
 import psycopg
 from django.apps import AppConfig
+from django.conf import settings
 from django.db import connection, transaction
 from django.test import TestCase, TransactionTestCase
 from django.test.runner import DiscoverRunner
 from support import DIRECT_URL, ended
 
 import accede
+from accede._databases.connection import State, link_of
 
 MIN_UNDONE_BRANCHES = 250
 
@@ -88,11 +90,26 @@ class Undo(OnPostgres):
         self.counts.update(with_changed_rows=int(bool(self.changed_tables())), branches=records)
 
 
-def run_tests_in(transactions):
-    # Django's script chooses the installed apps itself.
+def hook_django():
+    """Django's script chooses the installed apps itself. The migrations need their mark too."""
     AppConfig.create("accede.django").ready()
+    # These tests serve no requests.
+    settings.SILENCED_SYSTEM_CHECKS += ["accede.E001"]
+
+
+def run_tests_in(transactions):
     replace_clean_up(transactions)
     carry_into_threads()
+
+
+def has_failed():
+    """Django does not notice every error that a test catches, such as one of `bulk_create`."""
+    link = link_of(connection.connection)
+    if connection.needs_rollback or link is None:
+        return connection.needs_rollback
+    if connection.vendor == "mysql":
+        return bool(link.local and link.local.has_just_failed)
+    return link.state() is State.FAILED
 
 
 def replace_clean_up(transactions):
@@ -104,7 +121,7 @@ def replace_clean_up(transactions):
         with ExitStack() as steps:
             steps.callback(transactions.roll_back)
             for alias, atomic in (atomics or {}).items():
-                transaction.set_rollback(alias != "default" or connection.needs_rollback, alias)
+                transaction.set_rollback(alias != "default" or has_failed(), alias)
                 steps.push(atomic)
 
     after_begin(TransactionTestCase, "_fixture_setup")
@@ -133,6 +150,7 @@ class Runner(DiscoverRunner):
         return Undo()
 
     def setup_databases(self, **options):
+        hook_django()
         databases = super().setup_databases(**options)
         self._undo = self.undo()
         run_tests_in(self._undo)

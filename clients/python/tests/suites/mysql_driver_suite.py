@@ -19,6 +19,8 @@ MIN_PASSED = 120
 def for_pymysql(source, login):
     databases = [{**login, "passwd": "", "db": it, "local_infile": True} for it in DATABASES]
     (source / "pymysql/tests/databases.json").write_text(json.dumps(databases))
+    # The tests import this module, which the standard library no longer has.
+    (source / "imp.py").write_text("from importlib import reload\n")
     # These two connect to ports of their own choice.
     return ["pymysql/tests", "-k", "not test_issue_17 and not test_issue_34"]
 
