@@ -52,10 +52,12 @@ released_starters_work() {
 
 # Runs the last release's checkout and polyglot shop with today's packages and binary.
 released_examples_work() {
-    local tree=$released/examples
+    local tree=$released/examples module
     unpack "$last_release" "$tree"
     rm -r "$tree"/clients/{python,node,go,java}
     git archive "$(working_tree)" clients/{python,node,go,java} | tar --extract --directory "$tree"
+    # The changelog's step for Go.
+    for module in checkout/go shop/polyglot/account; do go mod tidy -C "$tree/examples/$module"; done
     "$tree/examples/checkout/run"
     polyglot_source=$tree/examples/shop/polyglot demo_passes --polyglot --mode at
 }

@@ -90,6 +90,10 @@ async fn follow(page: &str, package: &str) -> Result<()> {
     let mut page = page.replace("$ accede dev ", dev);
     if let Ok(released) = env::var("ACCEDE_TEST_OLD_DAEMON") {
         page = page.replace("$ accede example ", &format!("$ {released} example "));
+        // The changelog's step for Go.
+        if page.contains(" example go ") {
+            page = page.replace("$ trips/run", "$ go mod tidy -C trips\n$ trips/run");
+        }
     }
     let before = format!("\n```console\n$ ! command -v {}\n```\n", ABSENT.join(" "));
     let path = path_without_rust(copies.path())?;
