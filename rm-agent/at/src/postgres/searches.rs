@@ -205,7 +205,7 @@ mod tests {
             ("job, queue, owner FOR UPDATE OF queue, owner", true),
         ] {
             let sql = format!(
-                "UPDATE public.job SET note = trim(both from note) \
+                "UPDATE public.job SET note = 1 BETWEEN SYMMETRIC 2 AND 0 \
                  WHERE id = 1 AND EXISTS (SELECT FROM {subquery} SKIP LOCKED)"
             );
             assert_eq!(!searches(&sql).is_empty(), is_search, "{sql}");
@@ -214,7 +214,7 @@ mod tests {
 
     #[test]
     fn column_that_is_named_like_a_keyword_does_not_end_the_condition() {
-        let sql = "UPDATE guest g SET note = trim(both from note) \
+        let sql = "UPDATE guest g SET note = 1 BETWEEN SYMMETRIC 2 AND 0 \
                    WHERE g.returning AND id IN (1, 2, 3)";
         assert_eq!(searches(sql)[0].enough, Some(3));
     }

@@ -68,7 +68,7 @@ async fn unparsed_statement_fails_if_a_row_that_it_missed_is_restored() {
         1
     );
 
-    let update = "UPDATE t SET v = trim(both from v) WHERE id =";
+    let update = "UPDATE t SET v = (1 BETWEEN SYMMETRIC 2 AND 0)::text WHERE id =";
     run(&mut tx, &format!("{update} 2"))
         .await
         .expect("a row that was found does not wait");

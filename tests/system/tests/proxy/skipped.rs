@@ -279,7 +279,7 @@ async fn statement_that_depends_on_no_undecided_row_does_not_wait() -> Result<()
         ),
         (
             "WITH job AS (SELECT product FROM stock WHERE product = 1 FOR UPDATE SKIP LOCKED) \
-             UPDATE public.stock s SET count = length(trim(both from 'a')) FROM job \
+             UPDATE public.stock s SET count = (1 BETWEEN SYMMETRIC 2 AND 0)::int FROM job \
              WHERE s.product = job.product",
             "UPDATE 0, open",
         ),
@@ -321,7 +321,8 @@ async fn write_that_missed_an_undecided_row_is_detected_despite_a_later_error_or
 
 #[tokio::test]
 async fn statement_with_unknown_rows_waits_for_the_writers_of_its_table() -> Result<()> {
-    const UNKNOWN: &str = "UPDATE stock SET count = length(trim(both from 'a')) WHERE product";
+    const UNKNOWN: &str =
+        "UPDATE stock SET count = (1 BETWEEN SYMMETRIC 2 AND 0)::int WHERE product";
     let f = Fixture::without_queues().await?;
     let proxy = f.proxy(&["--lock-wait", "1m"]).await?;
     let single = format!("{UNKNOWN} = 1");
