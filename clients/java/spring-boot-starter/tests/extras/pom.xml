@@ -19,8 +19,10 @@
     </dependency>
     <dependency><groupId>com.alibaba.cloud</groupId><artifactId>spring-cloud-alibaba-commons</artifactId><version>2025.0.0.0</version></dependency>
     <dependency><groupId>com.alibaba.csp</groupId><artifactId>sentinel-core</artifactId><version>1.8.10</version></dependency>
+    <dependency><groupId>com.google.guava</groupId><artifactId>guava</artifactId><version>33.8.0-jre</version></dependency>
     <dependency><groupId>org.apache.activemq</groupId><artifactId>activemq-broker</artifactId></dependency>
     <dependency><groupId>org.springframework</groupId><artifactId>spring-jms</artifactId></dependency>
+    <dependency><groupId>org.springframework.boot</groupId><artifactId>spring-boot-devtools</artifactId></dependency>
     <dependency><groupId>org.springframework.boot</groupId><artifactId>spring-boot-starter-actuator</artifactId></dependency>
   </dependencies>
 </project>

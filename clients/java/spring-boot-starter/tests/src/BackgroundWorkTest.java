@@ -18,6 +18,7 @@ import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CountDownLatch;
 import java.util.concurrent.ExecutionException;
 import java.util.concurrent.Executor;
+import java.util.concurrent.ExecutorCompletionService;
 import java.util.concurrent.ExecutorService;
 import java.util.concurrent.Executors;
 import java.util.concurrent.ForkJoinPool;
@@ -48,6 +49,8 @@ import org.springframework.scheduling.annotation.Scheduled;
 import org.springframework.scheduling.annotation.SchedulingConfigurer;
 import org.springframework.scheduling.concurrent.ThreadPoolTaskExecutor;
 import org.springframework.scheduling.concurrent.ThreadPoolTaskScheduler;
+import org.springframework.security.concurrent.DelegatingSecurityContextExecutor;
+import org.springframework.security.task.DelegatingSecurityContextAsyncTaskExecutor;
 import org.springframework.transaction.support.TransactionTemplate;
 
 /** The thread that has started an application here counts as a job, because nothing says that the start is over. */
@@ -105,6 +108,16 @@ class BackgroundWorkTest {
         @Bean
         SimpleAsyncTaskExecutor simple() {
             return new SimpleAsyncTaskExecutor();
+        }
+
+        @Bean
+        Executor secured() {
+            return new DelegatingSecurityContextExecutor(new SimpleAsyncTaskExecutor());
+        }
+
+        @Bean
+        DelegatingSecurityContextAsyncTaskExecutor securedByClass() {
+            return new DelegatingSecurityContextAsyncTaskExecutor(new SimpleAsyncTaskExecutor());
         }
 
         @Bean
@@ -188,7 +201,7 @@ class BackgroundWorkTest {
     void eachExecutorBeanCarriesItsCallersContext() throws Exception {
         start(Pools.class);
         Map<String, Executor> executors = app.getBeansOfType(Executor.class);
-        assertEquals(11, executors.size());
+        assertEquals(13, executors.size());
         for (String name : executors.keySet()) {
             Executor executor = executors.get(name);
             Support.rollBack(() -> CompletableFuture.runAsync(() -> insert("undone " + name), executor).get());
@@ -199,6 +212,7 @@ class BackgroundWorkTest {
         }
         Support.rollBack(() -> {
             app.getBean("jdk", ThreadPoolExecutor.class).invokeAll(List.of(() -> insert("all"))).get(0).get();
+            app.getBean(DelegatingSecurityContextAsyncTaskExecutor.class).submit(() -> insert("secured task")).get();
             var stealing = app.getBean(ForkJoinPool.class);
             stealing.submit(() -> insert("submitted")).get();
             stealing.submitWithTimeout(() -> insert("bounded"), 1, TimeUnit.HOURS, null).get();
@@ -207,6 +221,17 @@ class BackgroundWorkTest {
             app.getBean(ThreadPoolTaskScheduler.class).schedule(() -> insert("scheduled"), Instant.EPOCH).get();
         });
         rows.expect(executors.keySet().toArray(String[]::new));
+    }
+
+    @Test
+    void completionServiceRunsItsTasksInTheCallersContext() throws Exception {
+        start(Pools.class);
+        for (ExecutorService pool : app.getBeansOfType(ExecutorService.class).values()) {
+            var tasks = new ExecutorCompletionService<Object>(pool);
+            tasks.submit(() -> { }, "done");
+            assertEquals("done", tasks.take().get());
+            Support.rollBack(() -> assertEquals(Support.xid(), tasks.submit(Support::xid).get()));
+        }
     }
 
     @Test

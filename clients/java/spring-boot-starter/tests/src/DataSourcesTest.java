@@ -1,8 +1,10 @@
 import static org.junit.jupiter.api.Assertions.assertSame;
 
+import accede.XidContext;
 import accede.XidDataSource;
 import accede.spring.AccedeAutoConfiguration;
 import java.util.Map;
+import java.util.concurrent.atomic.AtomicReference;
 import java.util.function.Consumer;
 import javax.sql.DataSource;
 import org.junit.jupiter.api.Test;
@@ -11,6 +13,7 @@ import org.springframework.core.env.MapPropertySource;
 import org.springframework.jdbc.core.JdbcTemplate;
 import org.springframework.jdbc.datasource.DriverManagerDataSource;
 import org.springframework.jdbc.datasource.LazyConnectionDataSourceProxy;
+import org.springframework.jdbc.datasource.lookup.AbstractRoutingDataSource;
 import org.springframework.web.context.request.RequestScope;
 
 class DataSourcesTest {
@@ -56,6 +59,29 @@ class DataSourcesTest {
                 jdbc.execute("SELECT 1");
                 Support.rollBack(() -> Support.assertSqlState("0A000", () -> jdbc.execute("DELETE FROM customer")));
             }
+        }
+    }
+
+    @Test
+    void routersMemberThatCannotJoinFailsOnlyUnderAnXid() throws Exception {
+        var member = new AtomicReference<>("shop");
+        var router = new AbstractRoutingDataSource() {
+            @Override
+            protected Object determineCurrentLookupKey() {
+                return member.get();
+            }
+        };
+        try (var rows = new Customers(1, true)) {
+            var audit = new DriverManagerDataSource("jdbc:h2:mem:");
+            router.setTargetDataSources(Map.of("shop", rows.pool, "audit", audit));
+            try (var app = startServer(router, "")) {
+                var jdbc = new JdbcTemplate(app.getBean(DataSource.class));
+                Support.rollBack(() -> jdbc.update(Customers.INSERT, rows.email("undone")));
+                member.set("audit");
+                XidContext.local(() -> jdbc.execute("CREATE TABLE log AS SELECT 1 AS id"));
+                Support.rollBack(() -> Support.assertSqlState("0A000", () -> jdbc.execute("SELECT 1")));
+            }
+            rows.expect();
         }
     }
 

@@ -34,15 +34,22 @@ public final class BackgroundJobs {
 
     /**
      * Like {@link XidContext#carry(Callable)}, for a task that the application may not wait for. At its end, the
-     * transaction or request waits a few seconds for a connection or a call that the task is using.
+     * transaction or request waits a few seconds for a connection or a call that the task is using. The task gets no
+     * context if it comes from an executor with a queue of its own, for which it may run other callers' tasks.
      */
     public static <T> Callable<T> carry(Callable<T> task) {
+        if (TaskQueues.isSubmitting()) {
+            return () -> XidContext.suspend(task::call);
+        }
         DetachedTasks detached = XidContext.ownScope().detached;
         return XidContext.carry(() -> detached.run(task::call));
     }
 
     /** The same for a task without a result. */
     public static Runnable carry(Runnable task) {
+        if (TaskQueues.isSubmitting()) {
+            return TaskQueues.withoutContext(task);
+        }
         DetachedTasks detached = XidContext.ownScope().detached;
         Action<RuntimeException> action = task::run;
         return XidContext.carry((Runnable) () -> detached.run(action.asWork()));

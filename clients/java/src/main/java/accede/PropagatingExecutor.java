@@ -15,7 +15,7 @@ final class PropagatingExecutor extends AbstractExecutorService {
 
     @Override
     public void execute(Runnable task) {
-        pool.execute(XidContext.carry(task));
+        pool.execute(TaskQueues.isSubmitting() ? TaskQueues.withoutContext(task) : XidContext.carry(task));
     }
 
     @Override

@@ -3,6 +3,7 @@ package accede.spring;
 import accede.BackgroundJobs;
 import accede.XidContext;
 import java.lang.System.Logger.Level;
+import java.lang.reflect.Method;
 import java.lang.reflect.Modifier;
 import java.util.Collection;
 import java.util.Map;
@@ -10,6 +11,7 @@ import java.util.Objects;
 import java.util.concurrent.Callable;
 import java.util.concurrent.Executor;
 import java.util.concurrent.ForkJoinPool;
+import java.util.concurrent.FutureTask;
 import java.util.concurrent.PriorityBlockingQueue;
 import java.util.concurrent.ScheduledThreadPoolExecutor;
 import java.util.concurrent.ThreadPoolExecutor;
@@ -26,6 +28,7 @@ import org.springframework.beans.factory.config.ConfigurableListableBeanFactory;
 import org.springframework.core.PriorityOrdered;
 import org.springframework.scheduling.TaskScheduler;
 import org.springframework.scheduling.concurrent.ThreadPoolTaskExecutor;
+import org.springframework.util.ReflectionUtils;
 
 /** Makes each executor or scheduler that is a bean run a task in the context of the thread that submits it. */
 final class ExecutorBeans implements BeanPostProcessor, PriorityOrdered {
@@ -109,8 +112,27 @@ final class ExecutorBeans implements BeanPostProcessor, PriorityOrdered {
         if (type == bean.getClass()) {
             // For its public fields, and the final getters of Spring's executors.
             Proxies.copyFields(bean, proxy);
+            if (Stream.of(type.getMethods()).anyMatch(ExecutorBeans::isFinalAndSubmits)) {
+                hookDelegates(proxy, type);
+            }
         }
         return proxy;
+    }
+
+    private static boolean isFinalAndSubmits(Method method) {
+        return Modifier.isFinal(method.getModifiers()) && SUBMITS.matcher(method.getName()).matches();
+    }
+
+    /** A final method, as in Spring Security's executors, is not intercepted, but runs on the proxy's own fields. */
+    private void hookDelegates(Object proxy, Class<?> type) {
+        ReflectionUtils.doWithFields(type, field -> {
+            if (field.get(proxy) instanceof Executor delegate) {
+                var factory = new ProxyFactory(delegate);
+                factory.addAdvice((MethodInterceptor) call -> submit(call, null));
+                field.set(proxy, factory.getProxy(beans.getBeanClassLoader()));
+            }
+        }, field -> field.getType() == Executor.class && !Modifier.isStatic(field.getModifiers())
+                && field.trySetAccessible());
     }
 
     /** Returns null if a proxy can only implement the interfaces. */
@@ -134,6 +156,11 @@ final class ExecutorBeans implements BeanPostProcessor, PriorityOrdered {
     private Object submit(MethodInvocation call, ThreadPoolExecutor pool) throws Throwable {
         Object[] arguments = call.getArguments();
         String name = call.getMethod().getName();
+        // ExecutorCompletionService calls this protected method, which Spring may not invoke in the JDK's classes.
+        if (name.equals("newTaskFor") && isInJdk(call.getMethod().getDeclaringClass())) {
+            return arguments.length == 1 ? new FutureTask<>((Callable<?>) arguments[0])
+                    : new FutureTask<>((Runnable) arguments[0], arguments[1]);
+        }
         if (arguments.length == 0 || arguments[0] == null || !SUBMITS.matcher(name).matches()
                 || name.equals("execute") && mayBeCast(arguments[0].getClass(), pool)) {
             return call.proceed();
@@ -167,19 +194,24 @@ final class ExecutorBeans implements BeanPostProcessor, PriorityOrdered {
                 ? ((Collection<?>) task).stream().map(each -> carry(Callable.class, each)).toList() : task;
     }
 
-    /** Never constructed, like the other two: a proxy has no state of its own. */
-    abstract static class Pool extends ThreadPoolExecutor {
+    /**
+     * Never constructed, like the other two: a proxy has no state of its own. They are public because DevTools defines
+     * their subclasses in another class loader.
+     */
+    public abstract static class Pool extends ThreadPoolExecutor {
         Pool() {
             super(0, 0, 0, null, null);
         }
     }
 
-    abstract static class ScheduledPool extends ScheduledThreadPoolExecutor {
+    /** See {@link Pool}. */
+    public abstract static class ScheduledPool extends ScheduledThreadPoolExecutor {
         ScheduledPool() {
             super(0);
         }
     }
 
-    abstract static class StealingPool extends ForkJoinPool {
+    /** See {@link Pool}. */
+    public abstract static class StealingPool extends ForkJoinPool {
     }
 }
