@@ -68,7 +68,7 @@ final class Checkout implements PendingWork {
         noteUse();
         Scope awaited = awaitScope();
         return locked(() -> {
-            boolean allocatesKeys = proxy instanceof MySqlSession && keys.includes(sql, !proxy.isInTransaction());
+            boolean allocatesKeys = keys.includes(sql, !proxy.isInTransaction());
             Scope current = allocatesKeys ? Scope.LOCAL : awaited;
             try {
                 join(current);
