@@ -3,7 +3,10 @@ package accede;
 import java.lang.reflect.InvocationHandler;
 import java.lang.reflect.InvocationTargetException;
 import java.lang.reflect.Method;
+import java.lang.reflect.Modifier;
 import java.lang.reflect.Proxy;
+import java.util.Objects;
+import java.util.stream.Stream;
 
 /** Wraps an object of a wide interface, of which a subclass changes only a few methods. */
 abstract class Forwarder implements InvocationHandler {
@@ -18,6 +21,14 @@ abstract class Forwarder implements InvocationHandler {
 
     final <T> T as(Class<T> type) {
         return type.cast(Proxy.newProxyInstance(type.getClassLoader(), new Class<?>[] {type}, this));
+    }
+
+    /** Returns a wrapper with all the public interfaces of the target. */
+    final Object asTarget() {
+        Class<?>[] types = Stream.<Class<?>>iterate(target.getClass(), Objects::nonNull, Class::getSuperclass)
+                .flatMap(type -> Stream.of(type.getInterfaces())).filter(type -> Modifier.isPublic(type.getModifiers()))
+                .distinct().toArray(Class<?>[]::new);
+        return Proxy.newProxyInstance(target.getClass().getClassLoader(), types, this);
     }
 
     @Override

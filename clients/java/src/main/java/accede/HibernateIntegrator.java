@@ -10,6 +10,7 @@ import org.hibernate.engine.spi.SessionFactoryImplementor;
 import org.hibernate.event.service.spi.EventListenerRegistry;
 import org.hibernate.event.spi.EventSource;
 import org.hibernate.event.spi.EventType;
+import org.hibernate.event.spi.PostInsertEvent;
 import org.hibernate.integrator.spi.Integrator;
 import org.hibernate.service.spi.SessionFactoryServiceRegistry;
 
@@ -76,6 +77,9 @@ public final class HibernateIntegrator implements Integrator {
             // Hibernate asks whether the listener needs to be called after the commit.
             if (method.getReturnType() == boolean.class) {
                 return false;
+            }
+            if (arguments[0] instanceof PostInsertEvent insert) {
+                HibernateCaches.noteWrite(insert.getPersister().getCacheAccessStrategy());
             }
             // A stateless session holds nothing back.
             if (GET_SESSION.get(arguments[0].getClass()).invoke(arguments[0]) instanceof EventSource session) {
