@@ -168,6 +168,15 @@ public final class AccedeAutoConfiguration {
     }
 
     @Configuration(proxyBeanMethods = false)
+    @ConditionalOnClass(name = JmsSessions.FACTORY)
+    static class Jms {
+        @Bean
+        static JmsSessions accedeJmsSessions() {
+            return new JmsSessions();
+        }
+    }
+
+    @Configuration(proxyBeanMethods = false)
     @ConditionalOnWebApplication(type = ConditionalOnWebApplication.Type.SERVLET)
     static class Servlets {
         /** Before Spring Session and Spring Security, whose filters write. */
