@@ -280,7 +280,7 @@ fn headers(mut given: BTreeMap<String, String>) -> Result<BTreeMap<String, Strin
         )));
     }
     match given.iter().find(|(name, value)| {
-        name.parse::<HeaderName>().is_err() || value.parse::<HeaderValue>().is_err()
+        name.parse::<HeaderName>().is_err() || HeaderValue::from_bytes(value.as_bytes()).is_err()
     }) {
         Some((name, _)) => Err(Error::Invalid(format!(
             "'{name:.80}' in branch_headers contains characters that are not valid in a header"

@@ -86,7 +86,7 @@ async fn console_permissions_follow_the_users_role() -> Result<()> {
     // what their role allows.
     let look = |who: &str| {
         http.get(format!("{console}/tx/{xid}"))
-            .header("cookie", who)
+            .header("cookie", who.as_bytes())
             .header("accede-update", 1)
     };
     answers(look(&ann), 200, "Repair branch 2").await?;
@@ -95,7 +95,7 @@ async fn console_permissions_follow_the_users_role() -> Result<()> {
     let repair = |who: &str, reason: &str| {
         let form = format!("xid={xid}&branch=2&verb=skip&by=eve&reason={reason}");
         http.post(format!("{console}/repair"))
-            .header("cookie", who)
+            .header("cookie", who.as_bytes())
             .body(form)
     };
     answers(repair("", "x"), 401, "Log in").await?;
@@ -107,7 +107,7 @@ async fn console_permissions_follow_the_users_role() -> Result<()> {
 
     answers(
         http.post(format!("{console}/logout"))
-            .header("cookie", &ann),
+            .header("cookie", ann.as_bytes()),
         303,
         "",
     )

@@ -260,7 +260,8 @@ impl Callbacks {
     ) -> Result<Answer, BoxError> {
         let mut headers = HeaderMap::new();
         for (name, value) in &call.options.headers {
-            headers.insert(name.parse::<HeaderName>()?, value.parse()?);
+            // From bytes, because DTM sends any UTF-8 and not only ASCII.
+            headers.insert(name.parse::<HeaderName>()?, value.as_bytes().try_into()?);
         }
         let (_slot, limit) = (self.acquire_slot(url).await, call.options.request_timeout());
         let id = call.webhook_id();
@@ -338,7 +339,8 @@ impl Callbacks {
         mut headers: HeaderMap,
     ) -> Result<Answer, BoxError> {
         for (name, value) in call.parameters() {
-            headers.insert(HeaderName::try_from(format!("dtm-{name}"))?, value.parse()?);
+            let name = HeaderName::try_from(format!("dtm-{name}"))?;
+            headers.insert(name, value.as_bytes().try_into()?);
         }
         Ok(
             match raw_grpc::call(

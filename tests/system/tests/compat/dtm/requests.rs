@@ -19,7 +19,8 @@ fn registration(at: &Branches, gid: &str, confirm: &str) -> Value {
 async fn branch_call_carries_barrier_parameters_and_secrets_stay_hidden() -> Result<()> {
     let at = Branches::new().await?;
     let more = json!({"payloads": ["{\"名\":1}", ""], "protocol": null, "passthrough_headers": [],
-                      "branch_headers": {"Authorization": "Bearer secret", "Content-Length": "9"}});
+                      "branch_headers": {"Authorization": "Bearer secret", "Content-Length": "9",
+                                         "Buyer": "张三"}});
     let gid = "订单&op=cancel#FAILURE";
     at.ok(
         "submit",
@@ -43,6 +44,7 @@ async fn branch_call_carries_barrier_parameters_and_secrets_stay_hidden() -> Res
             .iter()
             .all(|call| call.headers["authorization"] == "Bearer secret")
     );
+    assert_eq!(calls[0].headers["buyer"].as_bytes(), "张三".as_bytes());
     let shown = at
         .fixture
         .accede(&format!("tx show dtm:{gid} --json"))
