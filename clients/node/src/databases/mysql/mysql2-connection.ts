@@ -101,23 +101,28 @@ export function hookMysql2(connection: Connection): void {
  * allows for that only if it is busy when it formats a query, and it cannot see the session's queue.
  */
 function showQueue(connection: Connection): void {
-  let unfinished: Queued | undefined;
+  const unfinished = new Set<Queued>();
+  let isPretending = false;
+  const stopPretending = (): void => {
+    if (isPretending) connection._command = undefined;
+    isPretending = false;
+  };
   wrap(connection, "addCommand", (_, args, add) => {
-    const queued = (unfinished = args[0] as Queued);
-    queued.once("end", () => {
-      if (unfinished === queued) unfinished = undefined;
-    });
+    // The session may send this one at once, past late work. A busy driver would only queue it.
+    stopPretending();
+    const queued = args[0] as Queued;
+    unfinished.add(queued);
+    queued.once("end", () => unfinished.delete(queued));
     return add(...args);
   });
   wrap(connection, "query", (_, args, query) => {
-    const running = connection._command;
-    if (running || !unfinished) return query(...args);
-    connection._command = unfinished;
+    if (connection._command || unfinished.size === 0) return query(...args);
+    [connection._command] = unfinished;
+    isPretending = true;
     try {
-      // The session sends nothing before this returns.
       return query(...args);
     } finally {
-      connection._command = running;
+      stopPretending();
     }
   });
 }
