@@ -81,6 +81,8 @@ export async function deadlock(t) {
   for (const email of [mine, theirs]) await rows(insert(email));
   const rival = await direct.getConnection();
   t.after(() => rival.destroy());
+  // Otherwise it locks the gap before its row too, into which a test's random email may fall.
+  await rival.query("SET TRANSACTION ISOLATION LEVEL READ COMMITTED");
   await rival.beginTransaction();
   // The server rolls back the transaction that has written less.
   const ballast = Array.from({ length: 50 }, (_, number) => [`${theirs} ${number}`]);

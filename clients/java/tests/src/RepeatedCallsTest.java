@@ -1,6 +1,8 @@
 import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertFalse;
+import static org.junit.jupiter.api.Assertions.assertTrue;
 
+import accede.Accede;
 import accede.StrictCall;
 import accede.Xid;
 import accede.XidContext;
@@ -18,6 +20,7 @@ import java.net.http.HttpRequest.BodyPublishers;
 import java.net.http.HttpResponse;
 import java.net.http.HttpResponse.BodyHandlers;
 import java.sql.SQLException;
+import java.time.Duration;
 import java.util.Collections;
 import java.util.List;
 import java.util.UUID;
@@ -105,6 +108,8 @@ class RepeatedCallsTest {
     @AfterAll
     static void stop() throws Exception {
         CONTAINER.stop();
+        // A hook asks through the relay, and would wait for it until the other classes' tests have ended.
+        assertTrue(Accede.awaitHooks(Duration.ofMinutes(1)));
         RELAY.close();
         ROWS.close();
     }
