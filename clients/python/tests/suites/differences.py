@@ -9,7 +9,28 @@ ASYNCPG = {
 
 DJANGO = {}
 
+QUERY_AFTER_DISCARDED_WRITES = [
+    "AtomicErrorsTests.test_atomic_prevents_queries_in_broken_transaction_after_client_close",
+    "AtomicMergeTests.test_merged_outer_rollback",
+    "AtomicTests.test_alternate_decorator_syntax_rollback",
+    "AtomicTests.test_decorator_syntax_rollback",
+    "AtomicTests.test_force_rollback",
+    "AtomicTests.test_merged_commit_rollback",
+    "AtomicTests.test_merged_rollback_commit",
+    "AtomicTests.test_merged_rollback_rollback",
+    "AtomicTests.test_nested_rollback_commit",
+    "AtomicTests.test_nested_rollback_rollback",
+    "AtomicTests.test_reuse_rollback_commit",
+    "AtomicTests.test_reuse_rollback_rollback",
+    "AtomicTests.test_rollback",
+    "NonAutocommitTests.test_orm_query_after_error_and_rollback",
+]
+
 DJANGO_HELD = {
+    **dict.fromkeys(
+        (f"transactions.tests.{name}" for name in QUERY_AFTER_DISCARDED_WRITES),
+        "discarded writes roll the global transaction back, so no query follows",
+    ),
     "get_or_create.tests.GetOrCreateTransactionTests.test_get_or_create_integrityerror": (
         "a COMMIT that fails with its writes rolls the global transaction back, so no query follows"
     ),
