@@ -102,6 +102,11 @@ const CASES: &[(&str, &str, &str)] = &[
     ),
     (
         DELETE,
+        "SELECT FROM ONLY stock WHERE product = 1 FOR UPDATE",
+        "SELECT 0",
+    ),
+    (
+        DELETE,
         "SET application_name = a; DELETE FROM stock WHERE product = 1",
         "SET, DELETE 0",
     ),
@@ -338,7 +343,6 @@ async fn statement_with_unknown_rows_waits_for_the_writers_of_its_table() -> Res
             false,
         ),
         ("DELETE FROM U&\"stock\" WHERE product = 1", false),
-        ("SELECT FROM ONLY stock WHERE product = 1 FOR UPDATE", false),
         (
             "MERGE INTO stock USING (VALUES (1), (2)) s(n) ON product + 0 = n WHEN MATCHED THEN DELETE",
             false,
