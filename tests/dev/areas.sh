@@ -38,7 +38,7 @@ declare -A needs=(
     [coordinator]='' [client]='' [cluster]='postgres mariadb curl'
     [agent]='postgres mariadb' [system]='postgres mariadb curl ip' [demo]='postgres'
     [compat]='postgres mariadb java go pip'
-    [packages]='postgres mariadb mysql curl git venv node go java libpq libmariadb nginx'
+    [packages]='postgres mariadb mysql curl git venv node go java libpq libmariadb nginx pgbouncer'
     [databases]='postgres mariadb mysql galera pgbouncer curl ip'
     [adapters]='postgres mariadb'
     [brokers]='postgres mariadb librdkafka java nats rabbitmq kafka redis zookeeper'

@@ -77,6 +77,9 @@ impl Login {
         if tag == backend::AUTHENTICATION && body == OK {
             state::announce_proxy(output);
         }
+        if let (backend::BACKEND_KEY_DATA, Some(pid)) = (tag, body.first_chunk()) {
+            state::announce_pid(output, u32::from_be_bytes(*pid));
+        }
         self.challenged |= tag == backend::AUTHENTICATION;
         Ok(())
     }

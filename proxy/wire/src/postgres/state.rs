@@ -80,6 +80,13 @@ pub(crate) fn announce_proxy(output: &mut BytesMut) {
     message::write(output, PARAMETER_STATUS, &[b"accede.proxy\0on\0"]);
 }
 
+/// Repeats the process id of the client's cancel key. A pooler passes this on but makes up a key of
+/// its own, so the packages can tell that one stands between them and the proxy.
+pub(crate) fn announce_pid(output: &mut BytesMut, pid: u32) {
+    let body = format!("accede.pid\0{pid}\0");
+    message::write(output, PARAMETER_STATUS, &[body.as_bytes()]);
+}
+
 /// Tells a client that its local transaction has committed writes to a global one.
 pub(crate) fn announce_writes(output: &mut BytesMut, xid: Xid) {
     // Some drivers report only changes of a value, which they keep once for a whole pool.
