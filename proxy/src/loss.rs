@@ -1,20 +1,19 @@
 //! Keeps a global transaction from committing until it has repeated its lost writes.
 
-use std::{
-    collections::{HashMap, hash_map::Entry},
-    sync::Arc,
-};
+use std::{collections::HashMap, sync::Arc};
 
 use accede_proto::Xid;
-use accede_proxy_wire::{loss::Loss, target::Targets};
+use accede_proxy_wire::{
+    loss::{Loss, Unrepeated},
+    target::Targets,
+};
 use accede_rm_agent::proxied::CommitBlock;
 use parking_lot::Mutex;
-use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
 
 pub(crate) fn log(loss: &Loss) {
     let Loss { xid, why, .. } = loss;
-    match loss.repeatable {
+    match loss.repeat {
         Some(_) => tracing::info!(%xid, why, "a global transaction must repeat its writes"),
         None => tracing::info!(%xid, why, "rolling back a global transaction"),
     }
@@ -22,16 +21,13 @@ pub(crate) fn log(loss: &Loss) {
 
 /// The global transactions that can commit only once they have repeated their lost writes. A held
 /// session keeps this record itself.
+///
+/// A transaction's block stays until its end, even after a repeat. The next attempt may be lost too,
+/// and the coordinator would refuse a second block while the first is still being lifted.
 #[derive(Clone)]
 pub(crate) struct AwaitedRepeats {
-    by_xid: Arc<Mutex<HashMap<Xid, Awaited>>>,
+    by_xid: Arc<Mutex<HashMap<Xid, Unrepeated>>>,
     stopping: CancellationToken,
-}
-
-struct Awaited {
-    /// The tables that have not been written again.
-    tables: Targets,
-    lift: oneshot::Sender<()>,
 }
 
 impl AwaitedRepeats {
@@ -49,43 +45,49 @@ impl AwaitedRepeats {
         loss: &Loss,
         register: impl Future<Output = Option<CommitBlock>>,
     ) -> bool {
-        let Some(tables) = loss.repeatable.clone() else {
+        if loss.repeat.is_none() {
             return false;
+        }
+        let is_blocked = {
+            let mut by_xid = self.by_xid.lock();
+            let is_blocked = by_xid.contains_key(&loss.xid);
+            by_xid.entry(loss.xid).or_default().add(loss.clone());
+            is_blocked
         };
-        if let Some(awaited) = self.by_xid.lock().get_mut(&loss.xid) {
-            awaited.tables.extend(tables);
+        if is_blocked {
             return true;
         }
         let Some(block) = register.await else {
+            self.by_xid.lock().remove(&loss.xid);
             return false;
         };
-        let (lift, lifted) = oneshot::channel();
-        self.by_xid
-            .lock()
-            .insert(loss.xid, Awaited { tables, lift });
-        tokio::spawn(self.clone().keep(block, loss.clone(), lifted));
+        tokio::spawn(self.clone().keep(block, loss.xid));
         true
     }
 
-    async fn keep(self, mut block: CommitBlock, loss: Loss, lifted: oneshot::Receiver<()>) {
+    async fn keep(self, mut block: CommitBlock, xid: Xid) {
         tokio::select! {
-            biased;
-            Ok(()) = lifted => return block.lift(),
             () = block.ordered() => {}
             () = self.stopping.cancelled() => {}
         }
-        self.by_xid.lock().remove(&loss.xid);
-        block.doom(loss.why);
+        let unrepeated = self.by_xid.lock().remove(&xid).unwrap_or_default();
+        match unrepeated.first() {
+            Some(loss) => block.doom(loss.reason()),
+            None => block.lift(),
+        }
+    }
+
+    /// Notes a statement that is about to run.
+    pub(crate) fn note_statement(&self, xid: Xid, sql: &[u8]) {
+        if let Some(unrepeated) = self.by_xid.lock().get_mut(&xid) {
+            unrepeated.note_statement(sql);
+        }
     }
 
     /// Notes a local transaction that has committed.
     pub(crate) fn note_commit(&self, xid: Xid, written: &Targets) {
-        if let Entry::Occupied(mut awaited) = self.by_xid.lock().entry(xid) {
-            let tables = &mut awaited.get_mut().tables;
-            tables.retain(|table| !written.contains(table));
-            if tables.is_empty() {
-                let _ = awaited.remove().lift.send(());
-            }
+        if let Some(unrepeated) = self.by_xid.lock().get_mut(&xid) {
+            unrepeated.note_commit(written);
         }
     }
 }

@@ -147,6 +147,9 @@ impl Rules for Sql<'_> {
         sql: Option<&[u8]>,
         values: Option<&[u8]>,
     ) -> Start {
+        if let Some((xid, sql)) = xid.zip(sql) {
+            self.shared.clients.repeats.note_statement(xid, sql);
+        }
         if !self.is_own_database || self.shared.mode != Mode::At {
             return Start::Now;
         }
@@ -333,7 +336,7 @@ impl<'a> Relay<'a> {
                 }
                 let never = std::pin::pin!(std::future::pending());
                 let mut local = branches.local(proxied::Scope::Global(loss.xid), None, never);
-                local.doom(loss.why).await;
+                local.doom(loss.reason()).await;
             })
             .await;
         }

@@ -1,15 +1,19 @@
 //! Applies the [rule for lost writes](accede_writes::lost_writes) to what the proxy sees of a local
 //! transaction, in every mode and on every database, and notes which tables a repeat must write.
 
+mod unrepeated;
+
 use std::collections::VecDeque;
 
-use accede_proto::{LOST_WRITES, Xid};
+use accede_proto::{LOST_WRITES, Xid, retryable};
 pub use accede_writes::lost_writes::Cause;
 use accede_writes::{
     lost_writes::{LostWrites, Verdict},
+    repeats::Footprint,
     uncommitted::Uncommitted,
 };
 
+pub use self::unrepeated::{Repeat, Unrepeated};
 use crate::{ErrorResponse, postgres::codes, target::Targets};
 
 /// Writes that a global transaction would commit without.
@@ -19,8 +23,22 @@ pub struct Loss {
     pub xid: Xid,
     /// The reason for its rollback.
     pub why: String,
-    /// Present if the client can make up for the loss by writing these tables again.
-    pub repeatable: Option<Targets>,
+    /// How the client can make up for the loss, if it can.
+    pub repeat: Option<Repeat>,
+}
+
+impl Loss {
+    /// Whether a conflict has caused it, so that a new global transaction may do better.
+    #[must_use]
+    pub fn is_conflict(&self) -> bool {
+        matches!(self.repeat, Some(Repeat::Attempt(_)))
+    }
+
+    /// The reason for the rollback, marked as retryable after a conflict.
+    #[must_use]
+    pub fn reason(&self) -> String {
+        retryable::reason(self.why.clone(), self.is_conflict())
+    }
 }
 
 /// An error that a client gets under an XID.
@@ -90,6 +108,7 @@ pub struct Writes {
     /// Those of them that were changed since the last rollback to a savepoint.
     kept_targets: Targets,
     expected_targets: VecDeque<u64>,
+    footprint: Footprint,
     /// A function, or a later statement of the same text, has changed rows.
     has_unknown_target: bool,
     has_savepoint: bool,
@@ -98,6 +117,24 @@ pub struct Writes {
 }
 
 impl Writes {
+    /// Notes the text of a statement that is about to run under an XID.
+    pub fn note_statement(&mut self, sql: &[u8]) {
+        self.footprint.note(sql);
+    }
+
+    /// Forgets the earlier statements, each of which was a local transaction of its own.
+    pub fn forget_statements(&mut self) {
+        self.footprint = Footprint::default();
+    }
+
+    /// Forgets that a statement has written, because the client sees only that it fails.
+    pub(crate) fn forget_changes(&mut self) {
+        *self = Self {
+            footprint: std::mem::take(&mut self.footprint),
+            ..Self::default()
+        };
+    }
+
     /// Notes a statement that has changed rows, with its [table](crate::target) if that is known.
     pub fn note_change(&mut self, xid: Xid, target: Option<u64>, is_insert: bool) {
         self.xid = Some(xid);
@@ -188,10 +225,13 @@ impl Writes {
     pub fn fail(&mut self, failed: Failed, is_final: bool) -> Option<Loss> {
         self.expected_targets.clear();
         let ends = self.rule.is_ended_by(failed.cause);
+        let mut conflict = None;
         // A conflict replaces a duplicate whose row was undone.
         if failed.cause == Cause::Conflict {
             self.failed = None;
             self.rule.clear_failure();
+            // Not at the rollback, which the repeat may overtake on another connection.
+            conflict = self.conflict(&failed);
         }
         // Later errors only say that the transaction has failed, unless they end it.
         if self.failed.is_none() {
@@ -200,7 +240,22 @@ impl Writes {
         } else if ends && self.rule.note_failure(failed.cause, false) {
             self.failed = Some(failed);
         }
-        (is_final || ends).then(|| self.end()).flatten()
+        (is_final || ends)
+            .then(|| self.end())
+            .flatten()
+            .or(conflict)
+    }
+
+    fn conflict(&self, failed: &Failed) -> Option<Loss> {
+        Some(Loss {
+            xid: failed.xid,
+            why: format!(
+                "{LOST_WRITES}a local transaction met a conflict (error {}), and was not repeated \
+                 through the same proxy; let the error through, and give the transaction retries",
+                failed.code
+            ),
+            repeat: Some(Repeat::Attempt(self.footprint.tables()?)),
+        })
     }
 
     /// Judges the failure, because the transaction goes on after it, as it can on MySQL.
@@ -232,7 +287,7 @@ impl Writes {
         Some(Loss {
             xid,
             why: format!("{LOST_WRITES}{}{code}", explain(verdict)),
-            repeatable: is_repeatable.then(|| self.targets.clone()),
+            repeat: is_repeatable.then(|| Repeat::Writes(self.targets.clone())),
         })
     }
 

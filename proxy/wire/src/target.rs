@@ -6,7 +6,7 @@ use std::{
 };
 
 pub(crate) use accede_writes::sql_comments::without_comments;
-use accede_writes::sql_comments::without_leading_comments;
+use accede_writes::{repeats::is_one_of, sql_comments::without_leading_comments};
 
 use crate::limits::TARGET_BYTES;
 
@@ -47,11 +47,6 @@ pub fn name(sql: &[u8]) -> Option<String> {
     let name = table(head).map(|(_, name)| name);
     let name = name.or_else(of_other_statement)?;
     Some(String::from_utf8_lossy(name).replace(['"', '`', ','], ""))
-}
-
-fn is_one_of(word: &[u8], known: &[&str]) -> bool {
-    let mut known = known.iter();
-    known.any(|known| word.eq_ignore_ascii_case(known.as_bytes()))
 }
 
 fn words(sql: &[u8]) -> impl Iterator<Item = &[u8]> {

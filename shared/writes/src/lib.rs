@@ -6,5 +6,6 @@
 
 pub mod effects;
 pub mod lost_writes;
+pub mod repeats;
 pub mod sql_comments;
 pub mod uncommitted;

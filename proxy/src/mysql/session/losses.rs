@@ -2,7 +2,7 @@
 
 use accede_proxy_wire::{
     loss::{Cause, Failed, Loss, Writes},
-    mysql::Error,
+    mysql::{Error, status},
     target::Targets,
 };
 use accede_rm_agent::proxied::{CommitBlock, mysql::Loan};
@@ -58,6 +58,22 @@ impl Session<'_> {
         self.judge(|writes| writes.fail(failed, is_final)).await;
     }
 
+    /// Notes a query or a write that is about to run, which may repeat a lost attempt.
+    pub(super) async fn note_statement(&mut self, sql: &str) -> Result<(), Failure> {
+        let Some(xid) = self.scope.xid().filter(|_| self.aborted.is_none()) else {
+            return Ok(());
+        };
+        if !self.has_branch() && self.server.flags().await? & status::IN_TRANSACTION == 0 {
+            self.writes.forget_statements();
+        }
+        self.writes.note_statement(sql.as_bytes());
+        self.shared
+            .clients
+            .repeats
+            .note_statement(xid, sql.as_bytes());
+        Ok(())
+    }
+
     /// Notes a commit, which may make up for lost writes.
     pub(super) fn note_committed(&self, written: &Targets) {
         if let Some(xid) = self.scope.xid() {
@@ -71,7 +87,7 @@ impl Session<'_> {
         if let (Some(loss), Some(pool)) = (loss, &self.pool) {
             let repeats = &self.shared.clients.repeats;
             if !Box::pin(repeats.add(&loss, CommitBlock::register(pool, loss.xid))).await {
-                Box::pin(Loan::doom(pool, loss.xid, loss.why)).await;
+                Box::pin(Loan::doom(pool, loss.xid, loss.reason())).await;
             }
         }
     }

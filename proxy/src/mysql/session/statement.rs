@@ -393,6 +393,9 @@ impl Session<'_> {
             Kind::Write => self.judge(Writes::go_on).await,
             _ => {}
         }
+        if matches!(piece.kind, Kind::Query | Kind::Write) {
+            self.note_statement(text).await?;
+        }
         match &piece.kind {
             Kind::Rollback if self.has_branch() || self.aborted.is_some() => {
                 self.roll_back().await?;

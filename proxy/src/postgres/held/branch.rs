@@ -188,8 +188,8 @@ impl Task<'_> {
         holding.update(|state| state.is_ending = true);
         let session = timeout(COMMIT_WAIT, holding.unused_session()).await;
         let unused = session.as_ref().ok().and_then(|session| session.as_ref());
-        if let Some(why) = unused.and_then(Branch::loss) {
-            holding.doom(why, false);
+        if let Some(loss) = unused.and_then(Branch::loss) {
+            holding.doom(&loss.why, loss.is_conflict());
         }
         if session.is_err() {
             let why = "a local transaction that had written or locked was still open at the global commit, \

@@ -49,10 +49,11 @@ fn apply(writes: &mut Writes, event: &str) -> Option<Loss> {
 }
 
 fn verdict(loss: Option<Loss>) -> &'static str {
-    match loss.map(|loss| loss.repeatable) {
+    match loss.map(|loss| loss.repeat) {
         None => "none",
         Some(None) => "lost",
-        Some(Some(_)) => "repeatable",
+        Some(Some(Repeat::Writes(_))) => "repeatable",
+        Some(Some(Repeat::Attempt(_))) => "conflict",
     }
 }
 
@@ -62,6 +63,7 @@ fn lost_writes_get_the_verdicts_of_the_shared_table() {
     for line in TABLE.lines().filter(is_case) {
         let columns: Vec<_> = line.split('|').map(str::trim).collect();
         let mut writes = Writes::default();
+        writes.note_statement(b"UPDATE stock SET count = 1");
         let mut events = columns[0].split(' ');
         let loss = events.find_map(|event| apply(&mut writes, event));
         assert_eq!(verdict(loss), columns[1], "{}", columns[0]);

@@ -14,6 +14,7 @@ use crate::{
 pub struct CommitBlock {
     holding: Holding,
     outcome: Outcome,
+    is_ordered: bool,
 }
 
 impl CommitBlock {
@@ -32,17 +33,25 @@ impl CommitBlock {
         let mut outcome = Outcome::new(pool.registrar().clone(), xid, holding.branch);
         // Dropping the block must not lift it.
         outcome.sent = true;
-        Some(Self { holding, outcome })
+        Some(Self {
+            holding,
+            outcome,
+            is_ordered: false,
+        })
     }
 
     /// Waits until the transaction wants to commit, or rolls back. Cancel-safe.
     pub async fn ordered(&mut self) {
-        let _ = (&mut self.holding.order).await;
+        self.is_ordered = (&mut self.holding.order).await.is_ok();
     }
 
     /// Lets the transaction commit.
     pub fn lift(self) {
-        self.outcome.withdrawn();
+        if self.is_ordered {
+            self.outcome.reported_by_order();
+        } else {
+            self.outcome.withdrawn();
+        }
         self.holding.end(End::ReadOnly);
     }
 

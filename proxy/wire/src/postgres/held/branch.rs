@@ -7,7 +7,12 @@ use std::{
 };
 
 use super::{Access, Advisory, Claim, Cursor, Isolation, Kind, Server, Sql, locks, sql::mentions};
-use crate::{ErrorResponse, postgres::codes, target::Targets};
+use crate::{
+    ErrorResponse,
+    loss::{Loss, Unrepeated},
+    postgres::codes,
+    target::Targets,
+};
 
 /// Removes what a client has set. RESET ALL leaves out the two roles.
 pub(super) const RESET: [&str; 3] = ["RESET SESSION AUTHORIZATION", "RESET ROLE", "RESET ALL"];
@@ -74,8 +79,7 @@ pub struct Branch<L> {
     pub(super) locker: Weak<()>,
     /// Each is alive while its local transaction is open.
     pub(super) claims: Vec<Weak<Claim>>,
-    /// The tables whose lost writes have not been repeated, each with the reason for a rollback.
-    pub(super) lost_writes: BTreeMap<u64, String>,
+    pub(super) losses: Unrepeated,
     /// The tables to which a local transaction has written `now()`.
     pub(super) timed_tables: Targets,
 }
@@ -98,7 +102,7 @@ impl<L> Branch<L> {
             emptied_tables: BTreeSet::new(),
             locker: Weak::new(),
             claims: Vec::new(),
-            lost_writes: BTreeMap::new(),
+            losses: Unrepeated::default(),
             timed_tables: Targets::new(),
         }
     }
@@ -114,8 +118,8 @@ impl<L> Branch<L> {
     }
 
     /// Why the transaction must not commit, if it has not repeated some lost writes.
-    pub fn loss(&self) -> Option<&str> {
-        self.lost_writes.values().next().map(String::as_str)
+    pub fn loss(&self) -> Option<&Loss> {
+        self.losses.first()
     }
 
     /// Whether the finished local transactions have left anything that only this session sees.

@@ -179,7 +179,7 @@ impl<R: Rules> Session<R> {
         } else if let (Some(branch), Err(error)) = (branch, &result) {
             match trigger {
                 // The client sees only a failed statement.
-                Trigger::Autocommit => writes = Writes::default(),
+                Trigger::Autocommit => writes.forget_changes(),
                 _ => writes.note_commit(),
             }
             let is_write = self.has_sent_write || branch.has_changes;

@@ -76,6 +76,9 @@ impl<R: Rules> Session<R> {
             }
             _ => (None, None),
         };
+        if let Some(sql) = sql.filter(|_| xid.is_some()) {
+            self.transaction.writes.note_statement(sql);
+        }
         self.rules.before_statement(xid, sql, values)
     }
 

@@ -140,10 +140,7 @@ impl<H: Host> Connection<'_, H> {
             transaction.has_committed = local.effects.takes != Some(Advisory::LockSession);
         }
         branch.has_work |= local.has_work;
-        let written = local.writes.kept_targets();
-        branch
-            .lost_writes
-            .retain(|table, _| !written.contains(table));
+        branch.losses.note_commit(local.writes.kept_targets());
         if !branch.timed_tables.is_disjoint(&local.timed_tables) {
             self.host.warn_once(EQUAL_TIMES);
         }

@@ -12,6 +12,9 @@ impl<H: Host> Connection<'_, H> {
     /// Notes a client's statement that has ended with this command tag.
     pub(super) fn note_success(&mut self, sql: &Sql, tag: &[u8]) {
         if let Place::Held(xid) = self.servers.current {
+            if let Some(branch) = self.servers.branch() {
+                branch.losses.note_statement(&sql.text);
+            }
             if sql.is_write() {
                 let target = target::of(&sql.text);
                 self.local.writes.expect_target(target);
@@ -53,11 +56,10 @@ impl<H: Host> Connection<'_, H> {
         let Some(loss) = update(&mut self.local.writes) else {
             return;
         };
-        match loss.repeatable.as_ref().zip(self.servers.branch()) {
-            Some((tables, branch)) => {
-                let lost = tables.iter().map(|table| (*table, loss.why.clone()));
-                branch.lost_writes.extend(lost);
-            }
+        match self.servers.branch().filter(|_| loss.repeat.is_some()) {
+            Some(branch) => branch.losses.add(loss),
+            // Outside the held session, the local transaction has only read.
+            None if loss.is_conflict() => {}
             None => self.host.report_loss(loss),
         }
     }

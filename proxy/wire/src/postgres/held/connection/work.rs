@@ -51,6 +51,9 @@ impl<H: Host> Connection<'_, H> {
         };
         let inner = Arc::clone(inner.unwrap_or(sql));
         self.batch.has_write |= inner.is_write();
+        if self.scope.xid().is_some() {
+            self.local.writes.note_statement(&inner.text);
+        }
         if !matches!(inner.kind, Kind::Work | Kind::Procedure) && !Arc::ptr_eq(&inner, sql) {
             return Err(unsupported(
                 "EXECUTE can only run queries through the proxy; send the statement itself",
