@@ -4,6 +4,7 @@ mod dropped;
 
 use std::pin::Pin;
 
+use accede_link::context::enclosing::Beginning;
 use accede_link::{
     context::{DoomWatch, Scoped, TransactionContext, part::Part, rollback::RollsBack, scope},
     reason::one_line,
@@ -31,6 +32,8 @@ use crate::{
 pub struct GlobalTransaction {
     client: TransactionClient,
     part: Part,
+    /// Present unless it began inside `local` or another transaction.
+    beginning: Option<Beginning>,
     doom: DoomWatch,
     /// Set if the coordinator refused the begin request.
     refused: RefusedCell,
@@ -63,6 +66,7 @@ impl GlobalTransaction {
         Self {
             client,
             part: Part::open(TransactionContext::new(xid).with_deadline(deadline)),
+            beginning: Beginning::now(),
             doom: DoomWatch::new(xid),
             refused,
             unanswered: Unanswered::NotAsked,
@@ -128,6 +132,12 @@ impl GlobalTransaction {
         }
         if let Err(error) = self.client.inner.hooks.before_commit(self).await {
             return Err(self.prevented(error).await);
+        }
+        // With a key, the repeat of a failed request does not take effect again.
+        if result.is_none()
+            && let Some(beginning) = self.beginning
+        {
+            beginning.check_commit(&self.part);
         }
         // Check again, because a call made by a hook may have marked the transaction rollback-only.
         let summary = self.part.close();

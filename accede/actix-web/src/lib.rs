@@ -14,8 +14,8 @@
 //! `web::block` or `rt::spawn`; wrap a spawned future in [`carry`](accede_link::context::carry).
 
 use std::{
-    future::{Ready, ready},
-    pin::Pin,
+    future::{Ready, poll_fn, ready},
+    pin::{Pin, pin},
     sync::Arc,
     task::{Context, Poll},
 };
@@ -125,14 +125,11 @@ where
             }
             let may_run = OptionFuture::from(admitted.permission()).await != Some(false);
             let response = if may_run {
-                admitted
-                    .call(|| inner.call(request))
-                    .await?
-                    .map_into_boxed_body()
+                let handler = admitted.call(|| inner.call(request));
+                serve(&mut admitted, handler).await?.map_into_boxed_body()
             } else {
                 request.into_response(HttpResponse::Ok())
             };
-            admitted.note_passed_on(&convert(response.headers(), &[CALL_HEADER, WRITTEN_HEADER]));
             let verdict = admitted.conclude(Ending::of_status(response.status().as_u16()));
             let mut response =
                 response.map_body(|_, body| ScopedBody(body, admitted.context).boxed());
@@ -152,6 +149,26 @@ where
             Ok(response)
         })
     }
+}
+
+/// Awaits the handler's response, and the permission of a GET that has written.
+async fn serve<B>(
+    admitted: &mut Admitted,
+    handler: impl Future<Output = Result<ServiceResponse<B>, Error>>,
+) -> Result<ServiceResponse<B>, Error> {
+    let (mut handler, mut asking) = (pin!(handler), None);
+    let response = poll_fn(|cx| {
+        let response = handler.as_mut().poll(cx);
+        if let Poll::Ready(Ok(response)) = &response {
+            admitted.note_passed_on(&convert(response.headers(), &[CALL_HEADER, WRITTEN_HEADER]));
+        }
+        asking = asking.take().or_else(|| admitted.deferred_permission());
+        asking.take_if(|asking| asking.as_mut().poll(cx).is_ready());
+        response
+    })
+    .await?;
+    OptionFuture::from(asking).await;
+    Ok(response)
 }
 
 /// Reads the request's transaction. The method and headers are converted first, because actix-web

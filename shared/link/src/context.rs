@@ -11,6 +11,8 @@
 pub mod attempt;
 mod doom;
 #[doc(hidden)]
+pub mod enclosing;
+#[doc(hidden)]
 pub mod part;
 #[doc(hidden)]
 pub mod rollback;
@@ -47,7 +49,8 @@ pub struct TransactionContext {
     xid: Xid,
     deadline: Option<Instant>,
     role: Role,
-    /// The number of the [part](part::Part) that work reports to, or zero.
+    /// The number of the [part](part::Part) that work reports to, or zero. Outside a transaction, it
+    /// tells requests and jobs apart.
     part: u64,
 }
 
@@ -104,6 +107,14 @@ impl TransactionContext {
             deadline: None,
             role: Role::Outside { is_awaited, local },
             part: 0,
+        }
+    }
+
+    /// Creates the context for a request or a job that has no transaction.
+    pub(crate) fn of_ordinary_work(local: Local) -> Self {
+        Self {
+            part: part::next_number(),
+            ..Self::outside(None, local)
         }
     }
 
@@ -238,6 +249,13 @@ pub(crate) fn may_be_lost() -> bool {
     }
 }
 
+/// Returns the context of the current request, if its caller has sent it without its XID.
+#[doc(hidden)]
+#[must_use]
+pub fn of_lost_request() -> Option<TransactionContext> {
+    stored().filter(|_| local_kind() == Local::Lost)
+}
+
 fn local_kind() -> Local {
     match stored().map(|context| context.role) {
         Some(Role::Outside { local, .. }) => local,
@@ -335,8 +353,8 @@ pub fn job<F: Future>(future: F) -> impl Future<Output = F::Output> {
             Some(_) => stored(),
             None => of_caller.or(stored()),
         };
-        let local = TransactionContext::outside(None, Local::Chosen);
-        scope(context.or(Some(local)), future)
+        let own = || TransactionContext::of_ordinary_work(Local::Chosen);
+        scope(Some(context.unwrap_or_else(own)), future)
     })
     .flatten()
 }

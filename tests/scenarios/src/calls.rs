@@ -3,7 +3,7 @@
 use accede_tm_client::propagate::StrictOutgoingXidMiddleware;
 use anyhow::{Result, ensure};
 use axum::http::Extensions;
-use reqwest::{Request, Response, StatusCode};
+use reqwest::{Request, Response, StatusCode, Url};
 use reqwest_middleware::{ClientBuilder, ClientWithMiddleware, Middleware, Next};
 
 use crate::{grpc, steps::Step};
@@ -36,13 +36,21 @@ impl Calls {
         send(self.strict.put(url), steps).await
     }
 
+    pub(crate) async fn get(&self, url: &str, steps: &[Step]) -> Result<()> {
+        let url = Url::parse_with_params(url, [("steps", serde_json::to_string(steps)?)])?;
+        check(self.strict.get(url).send().await?).await
+    }
+
     pub(crate) async fn call_with_hidden_retry(&self, url: &str, steps: &[Step]) -> Result<()> {
         send(self.retrying.post(url), steps).await
     }
 }
 
 async fn send(request: reqwest_middleware::RequestBuilder, steps: &[Step]) -> Result<()> {
-    let response = request.json(steps).send().await?;
+    check(request.json(steps).send().await?).await
+}
+
+async fn check(response: Response) -> Result<()> {
     let (status, text) = (response.status(), response.text().await?);
     let is_accepted = status.is_success() || status == StatusCode::NOT_FOUND;
     ensure!(is_accepted, "status {status}: {text}");

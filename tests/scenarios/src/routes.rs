@@ -8,7 +8,7 @@ use axum::{
     body::Body,
     error_handling::HandleErrorLayer,
     extract::{Query, State},
-    http::StatusCode,
+    http::{StatusCode, header::LOCATION},
     response::{IntoResponse, Response},
     routing::{get, post},
 };
@@ -32,14 +32,14 @@ pub(crate) fn all(service: Arc<Service>) -> Router {
         .timeout(IMPATIENCE)
         .layer(LocalIncomingXidLayer);
     Router::new()
+        .route("/health", get(async || ()))
         .route("/take", post(take))
         .route("/order", post(order))
         .route("/stream", post(stream))
-        .route("/run", post(run).put(run))
+        .route("/run", post(run).put(run).get(run_query))
         .layer(LocalIncomingXidLayer)
         .route("/run/impatiently", post(run).layer(impatient))
         .route("/run/without-layer", post(run))
-        .route("/health", get(async || ()))
         .with_state(service)
 }
 
@@ -49,6 +49,7 @@ struct Parameters {
     id: String,
     url: String,
     bytes: usize,
+    steps: String,
 }
 
 struct Failure(anyhow::Error);
@@ -103,5 +104,13 @@ async fn stream(
 async fn run(State(service): State<Arc<Service>>, body: String) -> Result<Response, Failure> {
     let steps: Vec<Step> = serde_json::from_str(&body)?;
     let (status, answer) = Run::new(&service).answer(&steps).await;
-    Ok((status, Json(answer)).into_response())
+    let location = status.is_redirection().then_some([(LOCATION, "/health")]);
+    Ok((status, location, Json(answer)).into_response())
+}
+
+async fn run_query(
+    service: State<Arc<Service>>,
+    Query(Parameters { steps, .. }): Query<Parameters>,
+) -> Result<Response, Failure> {
+    run(service, steps).await
 }

@@ -10,6 +10,7 @@ use sqlx::{AssertSqlSafe, query, query_scalar};
 
 use crate::{actions::Actions, calls::Calls};
 
+pub(crate) const COUNT: &str = "SELECT count(*) FROM entry WHERE id = $1";
 pub(crate) const INSERT: &str = "INSERT INTO entry (id) VALUES ($1)";
 
 pub(crate) struct Service {
@@ -33,7 +34,7 @@ impl Service {
     }
 
     pub(crate) async fn count(&self, id: &str) -> Result<i64> {
-        let count = query_scalar("SELECT count(*) FROM entry WHERE id = $1");
+        let count = query_scalar(COUNT);
         Ok(count.bind(id).fetch_one(&self.pool).await?)
     }
 

@@ -17,7 +17,7 @@ use serde_json::{Value, json};
 use crate::{
     errors::name_of,
     saga::{self, Planned},
-    service::Service,
+    service::{COUNT, INSERT, Service},
 };
 
 /// A name and its arguments.
@@ -126,6 +126,7 @@ impl Run {
             "publish" => service.publish(&with.text()?).await,
             "call" => calls.call(&with.text()?, &with.steps()?).await,
             "put" => calls.put(&with.text()?, &with.steps()?).await,
+            "get" => calls.get(&with.text()?, &with.steps()?).await,
             "call_with_hidden_retry" => {
                 calls.call_with_hidden_retry(&with.text()?, &with.steps()?).await
             },
@@ -141,6 +142,7 @@ impl Run {
                 let (key, request, result) = (with.text()?, with.take()?, with.text()?);
                 self.note(self.keyed(&key, &request, result, &with.steps()?).await)
             },
+            "atomic" => self.atomic(&with.steps()?).await,
             "local" => local(self.steps(&with.steps()?)).await,
             "retry" => {
                 let steps = with.steps()?;
@@ -172,6 +174,28 @@ impl Run {
     fn respond_with(&self, status: u16) -> Result<()> {
         self.state.lock().status = status.try_into()?;
         Ok(())
+    }
+
+    /// Only the steps that stand directly in it use the local transaction.
+    async fn atomic(&self, steps: &[Step]) -> Result<()> {
+        let mut tx = self.service.pool.begin().await?;
+        for step in steps {
+            let mut with = Arguments(step.iter());
+            match with.text()?.as_str() {
+                "write" => {
+                    sqlx::query(INSERT)
+                        .bind(with.text()?)
+                        .execute(&mut *tx)
+                        .await?;
+                }
+                "count" => {
+                    let count = sqlx::query_scalar::<_, i64>(COUNT).bind(with.text()?);
+                    self.note(Ok(count.fetch_one(&mut *tx).await?))?;
+                }
+                _ => self.start(Arguments(step.iter()))?.await?,
+            }
+        }
+        Ok(tx.commit().await?)
     }
 
     async fn leave_pending(&self, id: &str) -> Result<()> {

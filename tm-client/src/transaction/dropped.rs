@@ -37,6 +37,7 @@ impl GlobalTransaction {
         let dropped = Self {
             client: self.client.clone(),
             part: Part::open(self.context()),
+            beginning: None,
             doom: DoomWatch::new(self.xid()),
             refused: Arc::clone(&self.refused),
             unanswered: Unanswered::Nothing,

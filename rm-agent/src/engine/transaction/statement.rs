@@ -266,7 +266,9 @@ pub(crate) async fn first_row<DB: Database>(
 macro_rules! start {
     ($executor:expr, $writes:expr, $statement:expr) => {{
         let statement = $statement?;
-        let running = $writes.statement(keywords::may_write(statement.sql.as_str()))?;
+        let writes = $writes;
+        writes.note_text(statement.sql.as_str());
+        let running = writes.statement(keywords::may_write(statement.sql.as_str()))?;
         let is_insert = keywords::begins_with(statement.sql.as_str(), &["INSERT"]);
         running.follow::<DB>(is_insert, $executor.start(statement).await)
     }};

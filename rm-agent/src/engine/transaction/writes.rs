@@ -9,12 +9,14 @@ use std::sync::Arc;
 use accede_link::context::{
     self, TransactionContext, Violation,
     attempt::{self, Conflict},
+    enclosing::{Beginning, OpenWrite},
     part::{Work, Written},
     unmarked,
 };
 use accede_proto::Xid;
 use accede_writes::{
     lost_writes::{Cause, LostWrites, Verdict},
+    repeats::{Footprint, table_of},
     uncommitted::Uncommitted,
 };
 use futures_util::{StreamExt as _, stream};
@@ -29,7 +31,9 @@ use crate::{
     at::savepoint::SavepointCommand,
     context::Kind,
     engine::dialect::{Driver, Steps},
-    error::{Error, is_retryable, sqlx_form::for_application},
+    error::{
+        Error, codes::postgres::READ_ONLY_SQL_TRANSACTION, is_retryable, sqlx_form::for_application,
+    },
 };
 
 const OLDER: &str = "a local transaction that began before the global one wrote in it";
@@ -44,6 +48,11 @@ struct State {
     context: Option<TransactionContext>,
     /// For a local transaction that is not a branch, the global one that was open at its begin.
     began_in: Option<Xid>,
+    /// Present if a global transaction that begins later must not commit beside its writes.
+    beginning: Option<Beginning>,
+    open_write: Option<OpenWrite>,
+    /// The request that it serves, if that came without its XID.
+    lost_request: Option<TransactionContext>,
     /// One of its writes was refused, because it belongs to a global transaction that began later.
     is_spoiled: bool,
     /// It may write only because the process has never had an XID.
@@ -56,6 +65,7 @@ struct State {
     has_statement: bool,
     /// Counts every write that succeeds, because a CALL or a WITH can write and report no rows.
     rule: LostWrites,
+    footprint: Footprint,
     /// Describes the failure on which the verdict rests.
     failure: String,
     /// The savepoints that were dropped, and that only the next statement would roll back.
@@ -105,6 +115,13 @@ impl State {
     }
 
     fn note_error(&mut self, error: &sqlx::Error, is_write: bool) {
+        if let Some(request) = self.lost_request {
+            // MySQL and MariaDB have the same SQLSTATE.
+            let code = error.as_database_error().and_then(|error| error.code());
+            if is_write || code.as_deref() == Some(READ_ONLY_SQL_TRANSACTION) {
+                request.note_violation(Violation::LostXid, "a write was refused".to_owned());
+            }
+        }
         if self.note_conflict(error) {
             self.rule.note_failure(Cause::Conflict, is_write);
             // What follows in this local transaction fails only because of the conflict.
@@ -141,9 +158,12 @@ impl State {
     }
 
     /// Returns whether the error is a conflict.
-    fn note_conflict(&self, error: &sqlx::Error) -> bool {
+    fn note_conflict(&mut self, error: &sqlx::Error) -> bool {
         if let Some(context) = self.context.filter(|_| is_retryable(error)) {
             context.note_conflict(Some(text(error)));
+            if let Some(tables) = std::mem::take(&mut self.footprint).tables() {
+                context.note_lost_attempt(tables, text(error));
+            }
         }
         is_retryable(error)
     }
@@ -184,15 +204,20 @@ impl Writes {
             let own = context::joinable().filter(|own| own.xid() == xid);
             own.unwrap_or_else(|| xid.into())
         });
+        let is_ordinary = matches!(kind, Kind::Ordinary);
         Self(Some(Arc::new(Mutex::new(State {
             context,
             began_in: context::waiting_xid(),
+            beginning: (is_ordinary && !is_single).then(Beginning::now).flatten(),
+            open_write: None,
+            lost_request: context::of_lost_request().filter(|_| matches!(kind, Kind::ReadOnly)),
             is_spoiled: false,
-            is_excused: matches!(kind, Kind::Ordinary) && unmarked::is_excused(),
+            is_excused: is_ordinary && unmarked::is_excused(),
             is_single,
             work: None,
             has_statement: false,
             rule: LostWrites::default(),
+            footprint: Footprint::default(),
             failure: String::new(),
             dropped_savepoints: 0,
             may_discard: false,
@@ -245,6 +270,16 @@ impl Writes {
         if self.update(|state| state.is_spoiled) && *transaction != state::State::Busy {
             *transaction = state::State::Broken(OLDER.to_owned());
         }
+    }
+
+    /// Notes the text of a statement, by which a repeat after a conflict is recognized.
+    pub(crate) fn note_text(&self, sql: &str) {
+        self.update(|state| {
+            if let Some(context) = state.context {
+                state.footprint.note(sql.as_bytes());
+                context.note_statement(|| table_of(sql.as_bytes()));
+            }
+        });
     }
 
     /// Precedes a statement of the application.
@@ -303,7 +338,12 @@ impl Writes {
 
     /// Notes a write that has succeeded.
     pub(crate) fn note_write(&self, has_changed_rows: bool) {
-        self.update(|state| state.rule.uncommitted.note_write(has_changed_rows));
+        self.update(|state| {
+            state.rule.uncommitted.note_write(has_changed_rows);
+            if let Some(beginning) = state.beginning.take_if(|_| has_changed_rows) {
+                state.open_write = Some(beginning.note_write());
+            }
+        });
     }
 
     /// Notes that the branch has committed something that the coordinator must decide.
@@ -320,6 +360,7 @@ impl Writes {
         let may_write = self.update(|state| {
             // A commit that fails has a report of its own.
             state.rule.uncommitted = Uncommitted::default();
+            state.open_write = None;
             state.work.is_some() || state.rule.has_written()
         });
         Running {

@@ -8,6 +8,7 @@
 //! | [`note_violation`](TransactionContext::note_violation) | always |
 //! | [`begin_work`](TransactionContext::begin_work) | if the work is still running at the end, or begins after it |
 //! | [`note_conflict`](TransactionContext::note_conflict) | unless a retry or a local commit follows |
+//! | [`note_lost_attempt`](TransactionContext::note_lost_attempt) | unless a statement on one of its tables follows |
 //! | [`note_discard`](TransactionContext::note_discard) | unless a committed write follows |
 //! | [`note_written`](TransactionContext::note_written) | if the request then fails |
 //!
@@ -29,7 +30,7 @@ static OPEN: Mutex<BTreeMap<u64, State>> = Mutex::new(BTreeMap::new());
 /// Numbers both parts and work. Zero stands for a context without a part.
 static LAST_NUMBER: AtomicU64 = AtomicU64::new(0);
 
-fn next_number() -> u64 {
+pub(super) fn next_number() -> u64 {
     LAST_NUMBER.fetch_add(1, Ordering::Relaxed) + 1
 }
 
@@ -51,6 +52,8 @@ struct State {
     written: Written,
     running: BTreeMap<u64, Cow<'static, str>>,
     conflict: Option<String>,
+    /// The tables and the error of each local transaction that has met a conflict.
+    lost_attempts: Vec<(Vec<u64>, String)>,
     /// The part or a service that it called has met a conflict, and the part has not got past that.
     is_retryable: bool,
     awaits_rewrite: bool,
@@ -70,7 +73,8 @@ impl State {
             let what = "a local transaction that had written was rolled back, and not repeated";
             self.note_violation(Violation::DiscardedWrite, what.to_owned());
         }
-        if let Some(conflict) = self.conflict.take() {
+        let lost = self.lost_attempts.drain(..).next().map(|(_, error)| error);
+        if let Some(conflict) = self.conflict.take().or(lost) {
             let what =
                 format!("a local transaction met a conflict and was not retried ({conflict})");
             self.note_violation(Violation::UnretriedConflict, what);
@@ -99,6 +103,11 @@ impl Part {
     #[must_use]
     pub fn context(&self) -> TransactionContext {
         self.0
+    }
+
+    /// Whether the part has written so far.
+    pub(crate) fn written(&self) -> Written {
+        self.0.update(|state| state.written).unwrap_or_default()
     }
 
     /// Closes the part. Work that begins from now on is late.
@@ -138,6 +147,13 @@ impl Summary {
     #[must_use]
     pub fn refusal(&self) -> Option<String> {
         let (violation, what) = self.violations.first()?;
+        Some(violation.reason(what))
+    }
+
+    /// Like [`refusal`](Self::refusal), for a request that came without its XID.
+    pub(crate) fn lost_xid(&self) -> Option<String> {
+        let mut violations = self.violations.iter();
+        let (violation, what) = violations.find(|(it, _)| *it == Violation::LostXid)?;
         Some(violation.reason(what))
     }
 
@@ -280,6 +296,21 @@ impl TransactionContext {
         self.update(|state| {
             state.is_retryable |= conflict.is_some();
             state.conflict = conflict;
+        });
+    }
+
+    /// Notes the tables by which the repeat of a local transaction is recognized after a conflict.
+    pub fn note_lost_attempt(&self, tables: Vec<u64>, error: String) {
+        self.update(|state| state.lost_attempts.push((tables, error)));
+    }
+
+    /// Notes a statement, whose table is looked for only if a repeat is due.
+    pub fn note_statement(&self, table: impl FnOnce() -> Option<u64>) {
+        self.update(|state| {
+            let lost = &mut state.lost_attempts;
+            if let Some(table) = lost.first().and_then(|_| table()) {
+                lost.retain(|(tables, _)| !tables.contains(&table));
+            }
         });
     }
 

@@ -14,6 +14,9 @@ pub enum Violation {
     PendingWork,
     LateWork,
     OlderLocalTransaction,
+    OlderWrite,
+    LostXid,
+    IdleRedirect,
     ErrorAfterWrite,
     RefusalAfterWrite,
 }
@@ -34,6 +37,13 @@ impl Violation {
             Self::PendingWork => "await it first",
             Self::LateWork => "do it before the handler returns, or inside `local`",
             Self::OlderLocalTransaction => "begin the global transaction first",
+            Self::OlderWrite => {
+                "begin the global transaction first, give it a key, or claim a job inside `local`"
+            }
+            Self::LostXid => "hook the caller's client, or make the call inside `local`",
+            Self::IdleRedirect => {
+                "authenticate the call, use the final URL, or respond with a 2xx status"
+            }
             Self::ErrorAfterWrite => "a repeated request would write twice",
             Self::RefusalAfterWrite => "validate before you write",
         }

@@ -33,6 +33,8 @@ pub enum WithoutXid {
 pub enum Ending {
     /// With a success.
     Success,
+    /// With a redirect that clients follow with a GET, as to a login page.
+    Redirect,
     /// With an error that the caller may accept, such as 404.
     Refusal,
     /// With an error after which clients and gateways repeat a request.
@@ -46,6 +48,7 @@ impl Ending {
         match status {
             408 | 429 | 500.. => Self::Failure,
             400.. => Self::Refusal,
+            301..=303 => Self::Redirect,
             _ => Self::Success,
         }
     }
@@ -86,7 +89,15 @@ pub struct Admitted {
     /// The context in which the handler and its response body run.
     pub context: Option<TransactionContext>,
     joined: Option<Joined>,
-    _lost: Option<LostRequest>,
+    lost: Option<Lost>,
+}
+
+/// A request of a transaction that its caller has not named.
+#[derive(Debug)]
+struct Lost {
+    /// Gets the reports of its refused writes.
+    part: Part,
+    _if_it_may_write: Option<LostRequest>,
 }
 
 #[derive(Debug)]
@@ -98,8 +109,11 @@ struct Joined {
     /// The request's method and path.
     name: String,
     call_id: Option<String>,
+    may_write: bool,
     /// Present if the request needs the coordinator's permission.
     attempt: Option<CallAttempt>,
+    /// The same for a GET, which needs it only once it has written.
+    deferred_attempt: Option<CallAttempt>,
 }
 
 /// Resolves to whether the handler may run. If not, [`Admitted::conclude`] gives the refusal for a success.
@@ -124,26 +138,15 @@ impl Admitted {
         let context =
             context.inspect_err(|refusal| tracing::warn!(%refusal, "refused a request"))?;
         let Some(context) = context else {
-            let is_lost = headers::has_lost_context(headers);
-            let local = match without_xid {
-                _ if is_lost => Local::Lost,
-                WithoutXid::Outside => Local::Implied,
-                WithoutXid::Local => Local::Chosen,
-                WithoutXid::Refuse => Local::No,
-            };
-            return Ok(Self {
-                context: Some(TransactionContext::outside(None, local)),
-                joined: None,
-                _lost: (is_lost && needs_transaction(method, headers)).then(LostRequest::begin),
-            });
+            return Ok(Self::without_xid(method, headers, without_xid));
         };
         let (name, call_id) = (format!("{method} {path}"), headers::read_call(headers)?);
         let enclosing = context::joinable().filter(|outer| outer.xid() == context.xid());
-        // An outer layer has asked already.
-        let must_ask = enclosing.is_none() && needs_transaction(method, headers);
-        let attempt = call_id
+        let may_write = needs_transaction(method, headers);
+        let mut attempt = call_id
             .clone()
-            .filter(|_| must_ask)
+            // An outer layer asks for itself.
+            .filter(|_| enclosing.is_none())
             .map(|call| CallAttempt {
                 xid: context.xid().as_u64(),
                 call,
@@ -159,25 +162,48 @@ impl Admitted {
                 watch: DoomWatch::new(context.xid()),
                 name,
                 call_id,
+                may_write,
+                deferred_attempt: attempt.take_if(|_| !may_write),
                 attempt,
             }),
-            _lost: None,
+            lost: None,
         })
+    }
+
+    fn without_xid(method: &Method, headers: &HeaderMap, without_xid: WithoutXid) -> Self {
+        let lost = headers::has_lost_context(headers).then(|| Lost {
+            part: Part::open(TransactionContext::outside(None, Local::Lost)),
+            _if_it_may_write: needs_transaction(method, headers).then(LostRequest::begin),
+        });
+        let context = match (&lost, without_xid) {
+            (Some(lost), _) => lost.part.context(),
+            (None, WithoutXid::Outside) => TransactionContext::of_ordinary_work(Local::Implied),
+            (None, WithoutXid::Local) => TransactionContext::of_ordinary_work(Local::Chosen),
+            (None, WithoutXid::Refuse) => TransactionContext::outside(None, Local::No),
+        };
+        Self {
+            context: Some(context),
+            joined: None,
+            lost,
+        }
     }
 
     /// Returns what the middleware must await before it polls the handler, if the request has a call id.
     #[must_use]
     pub fn permission(&self) -> Option<Permission> {
         let joined = self.joined.as_ref()?;
-        let (context, attempt) = (joined.part.context(), joined.attempt.clone()?);
-        Some(Box::pin(async move {
-            let refuse = |reason: &String| {
-                // An earlier attempt may have written.
-                context.note_written(Written::Maybe);
-                doom_transaction(context.xid(), format_args!("{reason}"));
-            };
-            once::start(&attempt).await.inspect_err(refuse).is_ok()
-        }))
+        Some(joined.ask(joined.attempt.clone()?))
+    }
+
+    /// Returns the same for a GET, once, as soon as that has written. The middleware polls it beside
+    /// the handler, so that a repeat is noticed while the handler still runs, and holds back the
+    /// response until it has resolved.
+    #[must_use]
+    pub fn deferred_permission(&mut self) -> Option<Permission> {
+        let joined = self.joined.as_mut()?;
+        let attempt =
+            (joined.deferred_attempt).take_if(|_| joined.part.written() == Written::Yes)?;
+        Some(joined.ask(attempt))
     }
 
     /// Returns what must replace the request's [`CALL_HEADER`]. A request that the handler passes on
@@ -208,6 +234,20 @@ impl Admitted {
 
     /// Ends the request's part in its transaction.
     pub fn conclude(&mut self, ending: Ending) -> Verdict {
+        if let Some(reason) = self
+            .lost
+            .take()
+            .and_then(|lost| lost.part.close().lost_xid())
+        {
+            tracing::warn!(
+                reason,
+                "a request without its XID tells its caller to roll back"
+            );
+            return Verdict {
+                headers: vec![(ROLLBACK_ONLY_HEADER, "1".to_owned())],
+                ..Verdict::default()
+            };
+        }
         let Some(joined) = self.joined.take() else {
             return Verdict::default();
         };
@@ -216,14 +256,16 @@ impl Admitted {
         let reason = joined
             .watch
             .reason()
-            .or_else(|| summary.refusal().map(Into::into));
+            .or_else(|| summary.refusal().map(Into::into))
+            .or_else(|| joined.idle_redirect(&summary, ending).map(Into::into));
+        let looks_successful = matches!(ending, Ending::Success | Ending::Redirect);
 
         let mut headers = vec![(JOINED_HEADER, xid.to_string())];
         headers.extend(joined.call_id.map(|id| (CALL_HEADER, id)));
         if reason.is_some() {
             headers.push((ROLLBACK_ONLY_HEADER, "1".to_owned()));
         }
-        if summary.has_conflict() && (reason.is_some() || ending != Ending::Success) {
+        if summary.has_conflict() && (reason.is_some() || !looks_successful) {
             headers.push((headers::CONFLICT_HEADER, "1".to_owned()));
         }
         if summary.is_retryable() {
@@ -233,7 +275,7 @@ impl Admitted {
             let written = u8::from(summary.written == Written::Yes);
             headers.push((WRITTEN_HEADER, written.to_string()));
         }
-        let refusal = reason.filter(|_| ending == Ending::Success);
+        let refusal = reason.filter(|_| looks_successful);
         if let Some(reason) = refusal.as_deref() {
             // The response may keep the handler's body, and then lacks the reason.
             tracing::warn!(%xid, reason, "replaced a successful response");
@@ -255,6 +297,27 @@ impl Drop for Admitted {
 }
 
 impl Joined {
+    fn ask(&self, attempt: CallAttempt) -> Permission {
+        let context = self.part.context();
+        Box::pin(async move {
+            let refuse = |reason: &String| {
+                // An earlier attempt may have written.
+                context.note_written(Written::Maybe);
+                doom_transaction(context.xid(), format_args!("{reason}"));
+            };
+            once::start(&attempt).await.inspect_err(refuse).is_ok()
+        })
+    }
+
+    /// The caller would take the page to which it is redirected for the success of its call.
+    fn idle_redirect(&self, summary: &Summary, ending: Ending) -> Option<String> {
+        let is_idle = self.may_write && summary.written == Written::No;
+        (is_idle && ending == Ending::Redirect).then(|| {
+            let what = format!("{} was redirected before it had done anything", self.name);
+            Violation::IdleRedirect.reason(&what)
+        })
+    }
+
     fn close(&self) -> Summary {
         let summary = self.part.close();
         self.enclosing

@@ -12,6 +12,7 @@ use super::{
 };
 use crate::context::{
     TransactionContext, Violation, attempt, doom_transaction, joinable, may_be_lost,
+    of_lost_request,
     part::{Work, Written},
 };
 
@@ -26,6 +27,9 @@ pub(super) enum OnError {
 
 /// A call inside a transaction. Dropping it without a response is a violation, because nobody knows
 /// how much of its work the other service has done.
+///
+/// A request whose caller has lost its XID follows its calls too, but only to pass on their
+/// rollback-only mark.
 #[derive(Debug)]
 pub(super) struct Call {
     context: TransactionContext,
@@ -59,12 +63,16 @@ impl Call {
                 }
             }
             attempt::note(|attempt| attempt.has_effect |= may_write);
-            return Ok(None);
+            return Ok(of_lost_request().map(|context| Self {
+                work: context.begin_harmless_work(""),
+                context,
+                name,
+                may_write: false,
+                id: None,
+            }));
         };
         headers::write_context(headers, context);
-        if may_write {
-            headers::write_call(headers);
-        }
+        headers::write_call(headers);
         let what = format!("the call {name}");
         let work = if may_write {
             context.begin_work(what)?
@@ -116,6 +124,13 @@ impl Call {
     /// Ends a call with its error, if any, and the headers or trailers of its response.
     pub(super) fn end(self, error: Option<(impl Display, OnError)>, marks: &HeaderMap) {
         let Self { context, name, .. } = &self;
+        if !context.is_inside() {
+            if marks.contains_key(ROLLBACK_ONLY_HEADER) {
+                let what = format!("a write of the call {name} was refused");
+                context.note_violation(Violation::LostXid, what);
+            }
+            return;
+        }
         let has_written = has_value(marks, WRITTEN_HEADER, "1");
         context.note_written(match error {
             _ if has_written => Written::Yes,

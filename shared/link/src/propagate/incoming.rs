@@ -32,10 +32,12 @@ use crate::context::Scoped;
 /// response is replaced with an error: gRPC `ABORTED`, or HTTP 424, which keeps the handler's body
 /// if that has a content type.
 ///
-/// A call that may write runs only once. For that, the layer asks the coordinator before it polls the
-/// handler, through any client or agent of the process, or else at `ACCEDE_COORDINATOR`.
+/// A call takes effect only once. For that, the layer asks the coordinator before it polls the
+/// handler, or in a GET once that has written. It asks through any client or agent of the process, or
+/// else at `ACCEDE_COORDINATOR`.
 ///
-/// A request that has written and then fails rolls its transaction back. A request without a
+/// A request that has written and then fails rolls its transaction back. So does one that may write,
+/// but is redirected with 301, 302 or 303 before it has. A request without a
 /// transaction runs as behind [`LocalIncomingXidLayer`], except on a pool that was told to require a
 /// transaction.
 #[derive(Clone, Copy, Debug, Default)]
@@ -164,7 +166,7 @@ where
 }
 
 impl<S> IncomingXid<S> {
-    fn admit<B>(&mut self, mut request: Request<B>) -> State<S, B, S::Future>
+    fn admit<B>(&mut self, mut request: Request<B>) -> State<S, B, S::Future, S::Response>
     where
         S: Service<Request<B>>,
     {
@@ -178,6 +180,8 @@ impl<S> IncomingXid<S> {
                     permission: admitted.permission().map(Mutex::new),
                     future: admitted.call(|| self.inner.call(request)),
                     admitted,
+                    deferred: None,
+                    response: Mutex::new(None),
                 }
             }
             Err(refusal) => State::Refuse { refusal },
@@ -192,7 +196,7 @@ pin_project! {
         S: Service<Request<B>>,
     {
         #[pin]
-        state: State<S, B, S::Future>,
+        state: State<S, B, S::Future, S::Response>,
         grpc: bool,
     }
 }
@@ -203,7 +207,7 @@ type Waiting<S, B> = Box<(IncomingXid<S>, Request<B>)>;
 pin_project! {
     // The locks are never taken. They keep the future `Sync`.
     #[project = StateProject]
-    enum State<S, B, F> {
+    enum State<S, B, F, R> {
         Doubt {
             check: Mutex<BoxFuture<'static, Result<(), InvalidHeader>>>,
             waiting: Mutex<Option<Waiting<S, B>>>,
@@ -213,6 +217,9 @@ pin_project! {
             #[pin]
             future: Scoped<F>,
             admitted: Admitted,
+            deferred: Option<Mutex<Permission>>,
+            // The handler's response, while it waits for the deferred permission.
+            response: Mutex<Option<Box<R>>>,
         },
         Refuse { refusal: Refusal },
     }
@@ -227,7 +234,7 @@ where
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
         let mut this = self.as_mut().project();
         let grpc = *this.grpc;
-        let (permission, future, admitted) = match this.state.as_mut().project() {
+        let (permission, future, admitted, deferred, held) = match this.state.as_mut().project() {
             StateProject::Doubt { check, waiting } => {
                 let checked = ready!(check.get_mut().as_mut().poll(cx));
                 let waiting = waiting.get_mut().take();
@@ -244,7 +251,9 @@ where
                 permission,
                 future,
                 admitted,
-            } => (permission, future, admitted),
+                deferred,
+                response,
+            } => (permission, future, admitted, deferred, response.get_mut()),
             StateProject::Refuse { refusal } => return Poll::Ready(Ok(refusal.to_response(grpc))),
         };
         let may_run = match permission {
@@ -253,11 +262,24 @@ where
         };
         *permission = None;
         let response = if may_run {
-            ready!(future.poll(cx))?.map(|body| IncomingBody::handler(body, admitted.context))
+            let mut response = held.take().map(|response| *response);
+            if response.is_none()
+                && let Poll::Ready(result) = future.poll(cx)
+            {
+                admitted.note_passed_on(response.insert(result?).headers());
+            }
+            if let Some(permission) = admitted.deferred_permission() {
+                *deferred = Some(Mutex::new(permission));
+            }
+            deferred.take_if(|asking| asking.get_mut().as_mut().poll(cx).is_ready());
+            let Some(response) = response.take_if(|_| deferred.is_none()) else {
+                *held = response.map(Box::new);
+                return Poll::Pending;
+            };
+            response.map(|body| IncomingBody::handler(body, admitted.context))
         } else {
             Response::default()
         };
-        admitted.note_passed_on(response.headers());
         let code = headers::grpc_code(response.headers()).filter(|_| grpc);
         let verdict = admitted.conclude(Ending::of_response(response.status(), code));
         let mut response = match &verdict.refusal {

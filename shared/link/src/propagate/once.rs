@@ -16,7 +16,7 @@ pub(super) async fn start(attempt: &CallAttempt) -> Result<(), String> {
         Denial::Refused(reason) => reason,
         Denial::Failed(why) | Denial::Unanswered(why) => {
             let target = &attempt.target;
-            format!("{target} did not run, because it needs the coordinator's permission: {why}")
+            format!("the coordinator did not say whether {target} has run before: {why}")
         }
     })
 }
