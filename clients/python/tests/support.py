@@ -310,6 +310,9 @@ def http_server(respond):
         def do_PUT(self):
             self.do_POST()
 
+        def do_GET(self):
+            self.do_POST()
+
         def log_message(self, *arguments):
             pass
 

@@ -140,7 +140,8 @@ def test_a_new_connection_is_told_again():
         with connections["second"].cursor() as cursor:
             (backend,) = cursor.execute("SELECT pg_backend_pid()").fetchone()
         direct("SELECT pg_terminate_backend(%s, 60000)", backend)
-        with accede.use_xid(XID), pytest.raises(DatabaseError):
+        unrepeated = pytest.raises(accede.RolledBackError, match="found its connection broken")
+        with unrepeated, accede.use_xid(XID), pytest.raises(DatabaseError):
             create(prefix, using="second")
         connections["second"].close()
         create(f"{prefix}1", using="second")

@@ -3,9 +3,10 @@
 import asyncio
 import threading
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 
 import grpc
+import psycopg
 import pytest
 from grpc import StatusCode, aio
 from support import (
@@ -26,6 +27,7 @@ from accede._context.scope import current_scope
 
 KINDS = ["unary_unary", "unary_stream", "stream_unary", "stream_stream"]
 OPTIONS = [("grpc.enable_http_proxy", 0)]
+LOST = [("x-accede-context", "none")]
 left_open = []
 
 
@@ -34,6 +36,13 @@ def act(request, context):
     if action == "write":
         with connect() as connection:
             connection.execute(insert(argument))
+    if action == "swallow":
+        with suppress(psycopg.Error), connect() as connection:
+            connection.execute(insert(unique()))
+    if action == "decline":
+        with accede.transaction("test"), connect() as connection:
+            connection.execute(insert(argument))
+            context.set_code(StatusCode.NOT_FOUND)
     if action == "conflict":
         with connect() as connection:
             connection.execute(CONFLICT)
@@ -97,26 +106,32 @@ def run():
     thread.join()
 
 
-@pytest.fixture(scope="module", params=["sync", "aio"])
-def address(request, run):
+@contextmanager
+def serving(kind, run, strict):
     async def start_aio():
-        interceptors = [accede.grpc.AioServerInterceptor(strict=True)]
+        interceptors = [accede.grpc.AioServerInterceptor(strict=strict)]
         server = aio.server(handlers=handlers(async_behavior), interceptors=interceptors)
         port = server.add_insecure_port("127.0.0.1:0")
         await server.start()
         return server, port
 
-    if request.param == "aio":
+    if kind == "aio":
         server, port = run(start_aio())
         yield f"127.0.0.1:{port}"
         run(server.stop(None))
         return
-    interceptors = [accede.grpc.ServerInterceptor(strict=True)]
+    interceptors = [accede.grpc.ServerInterceptor(strict=strict)]
     server = grpc.server(ThreadPoolExecutor(2), handlers(sync_behavior), interceptors)
     port = server.add_insecure_port("127.0.0.1:0")
     server.start()
     yield f"127.0.0.1:{port}"
     server.stop(None).wait()
+
+
+@pytest.fixture(scope="module", params=["sync", "aio"])
+def address(request, run):
+    with serving(request.param, run, strict=True) as address:
+        yield address
 
 
 @pytest.fixture(params=["sync", "aio"])
@@ -290,3 +305,25 @@ def test_a_call_that_has_lost_its_context_cannot_write():
             write(f"write {prefix}local".encode())
     server.stop(None).wait()
     assert emails(prefix) == {"local"}
+
+
+def send_plainly(address, text, metadata=()):
+    """Returns the status, and whether it is marked rollback-only."""
+    with grpc.insecure_channel(address, OPTIONS) as channel:
+        call = channel.unary_unary("/test/unary_unary").future(text.encode(), metadata=metadata)
+        return call.code(), ("x-accede-rollback-only", "1") in call.trailing_metadata()
+
+
+def test_a_strict_server_marks_its_refusal_of_a_call_that_has_lost_its_xid(address):
+    assert send_plainly(address, "read", LOST) == (StatusCode.FAILED_PRECONDITION, True)
+
+
+@pytest.mark.parametrize("kind", ["sync", "aio"])
+def test_a_call_without_an_xid_cannot_hide_a_failure(kind, run):
+    email = unique()
+    with serving(kind, run, strict=False) as address:
+        assert send_plainly(address, "read", LOST) == (StatusCode.OK, False)
+        assert send_plainly(address, "swallow", LOST) == (StatusCode.OK, True)
+        assert send_plainly(address, f"write {email}", LOST) == (StatusCode.UNKNOWN, True)
+        send_plainly(address, f"decline {email}")
+    assert emails(email) == set()

@@ -278,6 +278,8 @@ def redirecting():
 
     def app(environ, start_response):
         ids.append(environ.get("HTTP_X_ACCEDE_CALL"))
+        # A POST that has done nothing must not be redirected to a GET.
+        current_scope().has_written = environ["PATH_INFO"] == "/303"
         start_response(f"{environ['PATH_INFO'][1:]} Status", [("Location", "/200")])
         return [b"done"]
 
@@ -287,7 +289,7 @@ def redirecting():
 
 
 @pytest.mark.parametrize("twice", TWICE)
-def test_each_call_that_may_write_has_its_own_id(twice, redirecting):
+def test_each_call_has_its_own_id(twice, redirecting):
     def ids_of(method, status):
         ids.clear()
         with accede.transaction("test"):
@@ -295,7 +297,7 @@ def test_each_call_that_may_write_has_its_own_id(twice, redirecting):
         return ids
 
     url, ids = redirecting
-    assert ids_of("GET", 307) == [None] * 4
+    assert len(set(ids_of("GET", 307))) == 4
     for status in (303, 307):
         assert [ids.count(it) for it in ids_of("POST", status)] == [2] * 4
         assert all(re.fullmatch("[0-9a-f]{16}", it) for it in ids)

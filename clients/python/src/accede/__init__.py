@@ -94,3 +94,5 @@ _isolate_new_threads()
 # These hook other libraries. With `-X lazy_imports=all`, a statement would not run them in time.
 _import_module("._runners", __name__)
 _import_module("._transactions.routes", __name__)
+_import_module("._calls.exception_handlers", __name__)
+_import_module("._calls.plain_calls", __name__)

@@ -28,7 +28,11 @@ def _run(hook: Callable[[Any], None], module: ModuleType) -> None:
     try:
         hook(module)
     except AttributeError as error:
-        log.warning("cannot hook this version of %s, so use accede.job: %s", module.__name__, error)
+        log.warning(
+            "cannot hook this version of %s, so it is not marked or checked: %s",
+            module.__name__,
+            error,
+        )
 
 
 class _Finder:

@@ -6,7 +6,7 @@ from typing import Any
 
 from aiohttp import ClientPayloadError, ClientResponseError, ClientSession, TraceConfig
 
-from ._calls.headers import CALL, new_call_id, write_headers
+from ._calls.headers import CALL, may_write, new_call_id, random_call_id, write_headers
 from ._calls.outgoing import HttpCall, expect_response, heed_marks, note_lenient_request
 from ._context.scope import Scope, current_scope
 from ._context.work import Work
@@ -28,7 +28,7 @@ def install(
     note_client(strict)
 
     async def start(session: object, trace: Any, request: Any) -> None:
-        trace.call = None
+        trace.call, trace.may_write = None, may_write(request.method)
         await wait_for_decision_async()
         if not strict:
             note_lenient_request(request.method, request.url)
@@ -39,7 +39,7 @@ def install(
     # Unlike a middleware, a trace spans all redirects, and no request can override it.
     config = TraceConfig()
     config.on_request_start.append(start)
-    config.on_request_redirect.append(_heed)
+    config.on_request_redirect.append(_redirect)
     config.on_request_end.append(_end)
     config.on_request_exception.append(_fail)
     config.freeze()
@@ -68,6 +68,12 @@ async def _heed(session: object, trace: Any, result: Any) -> None:
     heed_marks(result.method, result.url, result.response.status, _joined(result.response.headers))
 
 
+async def _redirect(session: object, trace: Any, result: Any) -> None:
+    await _heed(session, trace, result)
+    if not trace.may_write and CALL in result.headers:
+        result.headers[CALL] = random_call_id()
+
+
 async def _end(session: object, trace: Any, result: Any) -> None:
     await _heed(session, trace, result)
     trace.note_answered()
@@ -79,6 +85,10 @@ async def _end(session: object, trace: Any, result: Any) -> None:
             except UsageError:
                 result.response.close()
                 raise
+            responses = [*result.response.history, result.response]
+            trace.call.check_redirects(
+                (it.method, it.status, _joined(it.headers)) for it in responses
+            )
             if not result.response.content.is_eof():
                 _Body(result.response.content, trace.call).join(current_scope())
 

@@ -10,12 +10,15 @@ from ._calls.headers import (
     CALL,
     REFUSAL_TYPE,
     REPLACED,
+    lost_marks,
     onward_call_id,
     read_headers,
+    refusal_marks,
     scope_without_xid,
 )
 from ._calls.permits import ask_permit_async, is_served_further_out
 from ._calls.response import BufferedResponse, ResponseAbortedError
+from ._context.enclosing import open_local_work
 from ._context.scope import OUTSIDE, Hooks, Scope, current_scope, entered
 from ._context.unmarked import note_serving
 from ._context.worker_threads import note_thread_limiter
@@ -27,6 +30,7 @@ from ._transactions.blocks import as_job, job
 __all__ = ["XidMiddleware"]
 
 _Send = Callable[[Any], Awaitable[None]]
+_Run = Callable[[_Send], Awaitable[None]]
 _REPLACED = [name.encode() for name in REPLACED]
 _BODY_TYPES = ("http.response.body", "http.response.pathsend", "http.response.zerocopysend")
 
@@ -61,7 +65,7 @@ class XidMiddleware:
         try:
             own = self._read(scope)
         except InvalidXidError as error:
-            await _refuse(send, 400, str(error))
+            await _refuse(send, 400, str(error), *_encoded(refusal_marks(error)))
             return
         note_thread_limiter()
         if is_served_further_out(own):
@@ -75,8 +79,11 @@ class XidMiddleware:
         # Also without an XID: a server may hand on the context of a connection's previous request.
         with entered(own):
             exchange = _Exchange(own, send) if own.xid else _OrdinaryExchange(own, send)
+            app: _Run = functools.partial(self._app, scope, receive)
+            if own.is_lost and scope["type"] == "http":
+                app = functools.partial(_run_lost, own, app)
             try:
-                await exchange.run(lambda hold: self._app(scope, receive, hold))
+                await exchange.run(app)
             finally:
                 own.end()
                 # Outer middleware may retry with the same request.
@@ -148,6 +155,42 @@ def _hook_error_handlers(module: Any) -> None:
     module.ServerErrorMiddleware.__init__ = init
 
 
+async def _run_lost(scope: Scope, app: _Run, send: _Send) -> None:
+    """Serves a request whose caller has lost its XID, and must learn of a refused write.
+
+    The response waits only for an open local transaction, which a dependency may commit after it.
+    """
+    response, held = BufferedResponse(scope), deque[Any]()
+
+    async def flush() -> None:
+        response.is_released = True
+        while held:
+            message = held.popleft()
+            if message["type"] == "http.response.start":
+                message["headers"] += _encoded(lost_marks(scope))
+            await send(message)
+
+    async def hold(message: Any) -> None:
+        if response.is_released:
+            await send(message)
+            return
+        held.append(_follow(response, message))
+        if not response.is_started:
+            await send(held.pop())
+        elif response.is_due or not open_local_work(scope):
+            await flush()
+
+    try:
+        await app(hold)
+    except Exception:
+        if scope.rollback_reason and not response.is_started:
+            # The error page of whatever encloses this middleware would lack the mark.
+            await _refuse(send, 500, "Internal Server Error", *_encoded(lost_marks(scope)))
+        await flush()
+        raise
+    await flush()
+
+
 class _OrdinaryExchange:
     """One request without an XID, whose own transaction may end after its response is produced."""
 
@@ -160,7 +203,7 @@ class _OrdinaryExchange:
         """What was undecided when a successful response was produced."""
         self._enclosing: Hooks | None = None
 
-    async def run(self, app: Callable[[_Send], Awaitable[None]]) -> None:
+    async def run(self, app: _Run) -> None:
         try:
             await app(self._buffer)
         except Exception:
@@ -175,8 +218,12 @@ class _OrdinaryExchange:
         await self._flush()
 
     async def _buffer(self, message: Any) -> None:
-        if self._undecided and message["type"] == "http.response.start" and message["status"] < 400:
-            self._awaited, self._enclosing = list(self._undecided), current_scope().hooks
+        if self._undecided and message["type"] == "http.response.start":
+            if message["status"] < 400:
+                self._awaited, self._enclosing = list(self._undecided), current_scope().hooks
+            elif current_scope().hooks:
+                # A dependency's transaction encloses the handler that has returned this.
+                current_scope().error_response = message["status"]
         if not self._awaited:
             await self._send(message)
             return
@@ -200,7 +247,7 @@ class _Exchange:
         self._refusal: str | None = None
         self._has_caller_left = False
 
-    async def run(self, app: Callable[[_Send], Awaitable[None]]) -> None:
+    async def run(self, app: _Run) -> None:
         response = self._response
         try:
             await app(self._buffer)

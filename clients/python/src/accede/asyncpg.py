@@ -92,6 +92,12 @@ class _Link(Link):
     def parameter(self, name: str) -> str | None:
         return getattr(self._protocol.get_settings(), name, None)
 
+    def backend_pid(self) -> int | None:
+        return int(self._protocol.get_server_pid())
+
+    def is_closed(self) -> bool:
+        return not self._protocol.is_connected()
+
     def unsupported(self, text: str) -> Exception:
         return FeatureNotSupportedError(text)
 
@@ -192,6 +198,9 @@ class _Protocol:
         await self._take_turn()
         with self._link.stopping():
             await self._link.start_statement(query)
+            if local := self._link.local:
+                # It does not run yet.
+                local.is_sent = False
             return await self._protocol.prepare(name, query, *args, **kwargs)
 
     async def query(self, query: str, timeout: Any) -> Any:
@@ -202,7 +211,7 @@ class _Protocol:
         with self._link.stopping():
             status = await self._protocol.query(query, timeout)
             # The COMMIT of a failed transaction succeeds with the status ROLLBACK.
-            self._link.start_ending(commits=status == "COMMIT")
+            self._link.start_ending(status == "COMMIT", query)
         await self._ask_ahead()
         return status
 

@@ -7,9 +7,10 @@ from collections.abc import Callable, Generator
 from contextlib import suppress
 from typing import Any
 
-from psycopg import AsyncConnection, AsyncCursor, Connection, Cursor, Error, errors
+from psycopg import AsyncConnection, AsyncCursor, Connection, Cursor, Error, Transaction, errors
 from psycopg.sql import Composed
 
+from ._databases.after_commit import running_postponed
 from ._databases.bypass import Guard, guard_for
 from ._databases.connection import LIBPQ_STATES, Link, State, links
 from ._databases.pools.psycopg import add_gate
@@ -20,6 +21,7 @@ __all__ = ["install"]
 
 # psycopg writes each operation once, as a generator that `wait` drives, with or without asyncio.
 _Steps = Generator[Any, Any, Any]
+_SAVEPOINT_COMMANDS = (b"SAVEPOINT", b"RELEASE", b"ROLLBACK TO")
 
 
 def install[Target](target: Target) -> Target:
@@ -53,6 +55,7 @@ def _hook_pool(pool: Any) -> None:
 def _hook_connection(connection: Any) -> Any:
     if not hasattr(connection, "_accede"):
         _watch_cursors()
+        _watch_commits()
         delay_late_statements()
         connection._accede = _Link(connection)
         connection.__class__ = _hooked(connection.__class__)
@@ -81,6 +84,12 @@ def _watch_cursors() -> None:
 
 
 @functools.cache
+def _watch_commits() -> None:
+    for owner, name in ((Connection, "commit"), (Transaction, "__exit__")):
+        setattr(owner, name, running_postponed(getattr(owner, name)))
+
+
+@functools.cache
 def _hooked(base: Any) -> type:
     """A cursor factory would not do: users replace it, and it sees no commit."""
 
@@ -102,6 +111,10 @@ def _hooked(base: Any) -> type:
         def _exec_command(self, command: Any, *args: Any, **kwargs: Any) -> Any:
             if command in (b"COMMIT", b"ROLLBACK"):
                 self._accede.start_ending(commits=command == b"COMMIT")
+            elif isinstance(command, bytes) and command.startswith(_SAVEPOINT_COMMANDS):
+                if local := self._accede.local:
+                    local.history.add(command)
+                    local.found = None
             # A cursor on the server runs its query only as it is fetched.
             elif self._accede.is_direct and _moves_cursor(command, self):
                 yield from self._accede.open_guard(command)
@@ -151,6 +164,13 @@ class _Link(Link):
             return None
         value = connection.pgconn.parameter_status(name.encode())
         return value.decode() if value else None
+
+    def backend_pid(self) -> int | None:
+        return int(self._connection().pgconn.backend_pid)
+
+    def is_closed(self) -> bool:
+        connection = self._connection()
+        return connection is None or bool(connection.closed)
 
     def unsupported(self, text: str) -> Exception:
         return errors.FeatureNotSupported(text)

@@ -46,6 +46,10 @@ def install[T: Session](session: T, *, strict: bool = True, allow: Collection[in
             except UsageError:
                 response.close()
                 raise
+            responses = [*response.history, response]
+            call.check_redirects(
+                (it.request.method, it.status_code, it.headers) for it in responses
+            )
         if options.get("stream", session.stream):
             _watch_body(response, call)
         return response

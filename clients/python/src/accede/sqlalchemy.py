@@ -15,6 +15,7 @@ from ._actions.sqlalchemy_messages import (
     record,
     record_async,
 )
+from ._context.scope import current_scope
 from ._databases.batches import batch, note_partial_batch
 from ._databases.connection import State, link_of
 from ._databases.drivers import hook
@@ -22,6 +23,7 @@ from ._databases.pools.sqlalchemy import add_gate
 from ._databases.postgresql.dbapi import DbApiLink, ending, hook_all_cursors
 from ._databases.registry import note_database
 from ._databases.sql import MYSQL
+from ._databases.sql_text import begins_with_write
 from ._databases.sqlalchemy.sessions import watch_sessions
 from ._databases.sqlalchemy.unjoined import refuse_writes
 
@@ -120,6 +122,10 @@ def _after_page(conn: Connection, context: Any, executemany: bool, **_: object) 
 def _on_error(failure: ExceptionContext) -> None:
     if hasattr(failure.execution_context, "_accede_has_committed"):
         note_partial_batch()
+    # The driver's hook sees at most the BEGIN that asyncpg needs first.
+    scope = current_scope()
+    if scope.xid and failure.is_disconnect and begins_with_write(failure.statement):
+        scope.has_unsent_write = True
 
 
 def _as_batch(executemany: Callable[..., None]) -> Callable[..., None]:

@@ -6,7 +6,14 @@ from http import HTTPStatus
 from typing import Any
 
 from ._calls.body import BufferedBody
-from ._calls.headers import REFUSAL_TYPE, REPLACED, read_environ, showing_onward_id
+from ._calls.headers import (
+    REFUSAL_TYPE,
+    REPLACED,
+    lost_marks,
+    read_environ,
+    refusal_marks,
+    showing_onward_id,
+)
 from ._calls.permits import ask_permit, is_served_further_out
 from ._calls.response import BufferedResponse, ResponseAbortedError
 from ._context.scope import Resumable, Scope, log
@@ -38,7 +45,7 @@ class XidMiddleware:
         try:
             scope = read_environ(environ, self._strict, self._local_by_default)
         except InvalidXidError as error:
-            return _refuse(start_response, "400 Bad Request", str(error))
+            return _refuse(start_response, "400 Bad Request", str(error), *refusal_marks(error))
         if is_served_further_out(scope):
             return self._app(environ, start_response)
         if refusal := ask_permit(scope):
@@ -47,10 +54,11 @@ class XidMiddleware:
         if scope.xid is not None:
             with showing_onward_id(environ, scope):
                 return _Exchange(scope, start_response).run(self._app, environ)
+        app = _LostExchange(self._app, scope).run if scope.is_lost else self._app
         with ExitStack() as ending:
             ending.callback(scope.end)
             with (steps := Resumable(scope)):
-                body = self._app(environ, start_response)
+                body = app(environ, start_response)
             # Servers recognize these types, to set Content-Length or to use sendfile.
             if type(body) in (list, tuple, environ.get("wsgi.file_wrapper")):
                 return body
@@ -76,6 +84,49 @@ class _Body:
                     close()
         finally:
             self._scope.end()
+
+
+class _LostExchange:
+    """One request whose caller has lost its XID, and must learn of a refused write.
+
+    The headers wait until the application returns, because Flask's teardown may still commit.
+    """
+
+    def __init__(self, app: _App, scope: Scope) -> None:
+        self._app, self._scope = app, scope
+        self._head: tuple[Any, ...] | None = None
+        self._is_holding = True
+
+    def run(self, environ: dict[str, Any], start_response: Callable[..., Any]) -> Iterable[bytes]:
+        self._start_response = start_response
+        try:
+            body = self._app(environ, self._hold_head)
+        except Exception:
+            if not (self._is_holding and self._scope.rollback_reason):
+                raise
+            # The server's own error page would lack the mark.
+            log.exception("a request without its XID failed")
+            text = "Internal Server Error"
+            return _refuse(start_response, f"500 {text}", text, *lost_marks(self._scope))
+        self._release()
+        return body
+
+    def _hold_head(self, *head: Any, exc_info: Any = None) -> Callable[[bytes], None]:
+        self._head = (*head, exc_info) if exc_info else head
+        if not self._is_holding:
+            self._release()
+        return self._write
+
+    def _write(self, chunk: bytes) -> None:
+        self._release()
+        self._write_through(chunk)
+
+    def _release(self) -> None:
+        head, self._head, self._is_holding = self._head, None, False
+        if head:
+            status, headers, *error = head
+            marked = [*headers, *lost_marks(self._scope)]
+            self._write_through = self._start_response(status, marked, *error)
 
 
 class _Exchange:

@@ -13,6 +13,7 @@ from django.db import connection, connections, models
 from django.db.transaction import atomic, non_atomic_requests, on_commit
 from django.http import HttpResponse, JsonResponse, StreamingHttpResponse
 from django.urls import path
+from django.utils.deprecation import MiddlewareMixin
 from psycopg.conninfo import conninfo_to_dict
 from steps import (
     ACTIONS,
@@ -21,10 +22,12 @@ from steps import (
     DATABASE_URL,
     PORT,
     VERIFIER,
+    ForgivenError,
     define_actions,
     error_name,
     filler,
     post_plainly,
+    redirect_headers,
     report,
     saga_steps,
 )
@@ -38,7 +41,7 @@ settings.configure(
     ALLOWED_HOSTS=["127.0.0.1"],
     ROOT_URLCONF=__name__,
     INSTALLED_APPS=["accede.django"],
-    MIDDLEWARE=["accede.django.XidMiddleware"],
+    MIDDLEWARE=["accede.django.XidMiddleware", f"{__name__}.Forgiving"],
     DATABASES={
         "default": {
             "ENGINE": "django.db.backends.postgresql",
@@ -106,17 +109,39 @@ def stream(request):
 
 
 @non_atomic_requests
+@accede.transaction("decline")
+def decline(request):
+    if id_ := request.GET.get("id"):
+        save(id_)
+    return HttpResponse(status=402)
+
+
+@non_atomic_requests
+def forgiven(request):
+    if id_ := request.GET.get("id"):
+        save(id_)
+    raise ForgivenError
+
+
+class Forgiving(MiddlewareMixin):
+    def process_exception(self, request, error):
+        return JsonResponse({"code": 500}) if isinstance(error, ForgivenError) else None
+
+
+@non_atomic_requests
 def run(request):
     steps = Steps(request)
     try:
-        steps.run(json.loads(request.body))
+        steps.run(json.loads(request.GET.get("steps") or request.body))
     except Exception as error:
         return JsonResponse({"notes": steps.notes, "error": error_name(error)}, status=500)
     finally:
         for other in steps.left_open:
             with closing(other), suppress(Exception):
                 other.commit()
-    return JsonResponse({"notes": steps.notes}, status=steps.status)
+    return JsonResponse(
+        {"notes": steps.notes}, status=steps.status, headers=redirect_headers(steps.status)
+    )
 
 
 class Steps:
@@ -158,12 +183,23 @@ class Steps:
         self.notes.append("received" if message else "duplicate")
 
     def call(self, url, steps, method="POST"):
-        response = http.request(method, url, json=steps, timeout=60)
+        given = {"params": {"steps": json.dumps(steps)}} if method == "GET" else {"json": steps}
+        response = http.request(method, url, timeout=60, **given)
         if response.status_code != 404:
             response.raise_for_status()
 
     def put(self, url, steps):
         self.call(url, steps, "PUT")
+
+    def get(self, url, steps):
+        self.call(url, steps, "GET")
+
+    def plain(self, url, steps):
+        post_plainly(url, steps)
+
+    def atomic(self, steps):
+        with atomic():
+            self.run(steps)
 
     def respond(self, status):
         self.status = status
@@ -261,7 +297,9 @@ def in_thread(run, steps):
     done.result()
 
 
-urlpatterns = [path(view.__name__, view) for view in (take, order, hook, stream, run)]
+urlpatterns = [
+    path(view.__name__, view) for view in (take, order, hook, stream, decline, forgiven, run)
+]
 urlpatterns.append(path("health", lambda request: HttpResponse()))
 urlpatterns.append(path("accede/<name>", ACTIONS.django_view))
 

@@ -2,7 +2,8 @@
 
 import asyncio
 import contextvars
-from contextlib import suppress
+import json
+from contextlib import asynccontextmanager, nullcontext, suppress
 from typing import Annotated
 
 import httpx
@@ -19,9 +20,11 @@ from steps import (
     DATABASE_URL,
     PORT,
     VERIFIER,
+    ForgivenError,
     define_actions,
     error_name,
     filler,
+    redirect_headers,
     report_async,
     saga_steps,
 )
@@ -35,7 +38,9 @@ engine = create_async_engine(
 )
 accede.sqlalchemy.install(engine)
 Session = async_sessionmaker(engine)
-http = accede.httpx.install(httpx.AsyncClient(trust_env=False, timeout=60), allow=[404])
+http = accede.httpx.install(
+    httpx.AsyncClient(trust_env=False, timeout=60, follow_redirects=True), allow=[404]
+)
 plain_http = httpx.AsyncClient(trust_env=False, timeout=60)
 late_tasks = set()
 
@@ -112,13 +117,33 @@ async def stream(id: str, size: Annotated[int, Query(alias="bytes")]):
     return StreamingResponse(body())
 
 
+@app.post("/decline")
+@accede.transaction("decline")
+async def decline(id: str | None = None):
+    if id:
+        await save(id)
+    return JSONResponse({}, 402)
+
+
+@app.post("/forgiven")
+async def forgiven(id: str | None = None):
+    if id:
+        await save(id)
+    raise ForgivenError
+
+
+@app.exception_handler(ForgivenError)
+async def forgive(request: Request, error: ForgivenError):
+    return JSONResponse({"code": 500})
+
+
 @app.get("/run")
 @app.post("/run")
 @app.put("/run")
 async def run(request: Request):
     steps = Steps(request)
     try:
-        await steps.run(await request.json())
+        await steps.run(json.loads(request.query_params.get("steps") or await request.body()))
     except Exception as error:
         return JSONResponse({"notes": steps.notes, "error": error_name(error)}, 500)
     finally:
@@ -126,20 +151,32 @@ async def run(request: Request):
             with suppress(Exception):
                 await session.commit()
             await session.close()
-    return JSONResponse({"notes": steps.notes}, steps.status)
+    return JSONResponse({"notes": steps.notes}, steps.status, redirect_headers(steps.status))
 
 
 class Steps:
     def __init__(self, request):
         self.request, self.notes, self.left_open = request, [], []
         self.status = 200
+        self.enclosing = None
+        """The session of the enclosing `atomic`."""
+
+    @asynccontextmanager
+    async def session(self):
+        if self.enclosing:
+            yield self.enclosing
+            await self.enclosing.flush()
+        else:
+            async with Session.begin() as session:
+                yield session
 
     async def run(self, steps):
         for name, *arguments in steps:
             await getattr(self, name)(*arguments)
 
     async def write(self, id_):
-        await save(id_)
+        async with self.session() as session:
+            session.add(Entry(id=id_))
 
     async def add(self, id_, amount):
         async with engine.begin() as connection:
@@ -150,7 +187,7 @@ class Steps:
         self.notes.append(await balance())
 
     async def count(self, id_):
-        async with Session() as session:
+        async with nullcontext(self.enclosing) if self.enclosing else Session() as session:
             self.notes.append("1" if await session.get(Entry, id_) else "0")
 
     async def pending(self, id_):
@@ -172,12 +209,30 @@ class Steps:
         self.notes.append("received" if message else "duplicate")
 
     async def call(self, url, steps, method="POST"):
-        response = await http.request(method, url, json=steps)
+        given = {"params": {"steps": json.dumps(steps)}} if method == "GET" else {"json": steps}
+        response = await http.request(method, url, **given)
         if response.status_code != 404:
             response.raise_for_status()
 
     async def put(self, url, steps):
         await self.call(url, steps, "PUT")
+
+    async def get(self, url, steps):
+        await self.call(url, steps, "GET")
+
+    async def plain(self, url, steps):
+        await plain_http.post(url, json=steps)
+
+    async def atomic(self, steps):
+        if self.enclosing:
+            async with self.enclosing.begin_nested():
+                await self.run(steps)
+            return
+        try:
+            async with Session.begin() as self.enclosing:
+                await self.run(steps)
+        finally:
+            self.enclosing = None
 
     async def respond(self, status):
         self.status = status
@@ -230,8 +285,8 @@ class Steps:
             await self.run(steps)
 
     async def sql(self, statement):
-        async with engine.begin() as connection:
-            await connection.exec_driver_sql(statement)
+        async with self.session() as session:
+            await (await session.connection()).exec_driver_sql(statement)
 
     @accede.local
     async def local(self, steps):

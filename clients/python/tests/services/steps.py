@@ -16,6 +16,14 @@ BALANCE = "SELECT balance::text FROM account WHERE id = 'ann'"
 ACTIONS = accede.Actions(f"http://127.0.0.1:{PORT}/accede", secret=os.environ["WEBHOOK_SECRET"])
 
 
+class ForgivenError(Exception):
+    """The application's exception handler turns this into 200."""
+
+
+def redirect_headers(status):
+    return {"location": "/health"} if 300 <= status < 400 else {}
+
+
 def error_name(error):
     if isinstance(error, accede.RolledBackError):
         return f"RolledBackError:{error.code}"

@@ -34,7 +34,7 @@ class RemoteWork(Work):
             )
         self.xid = self.scope.xid
         self.forbid_retry(self.scope, title)
-        self.scope.has_written = True
+        self.scope.note_write()
 
     def problem(self, scope: Scope) -> str | None:
         if self.has_ended:

@@ -4,11 +4,11 @@ import hashlib
 import re
 import secrets
 import time
-from collections.abc import Callable, Iterator, Mapping, MutableMapping
+from collections.abc import Callable, Container, Iterator, Mapping, MutableMapping
 from contextlib import contextmanager
 from typing import Any
 
-from .._context.scope import Scope, current_scope, log
+from .._context.scope import Origin, Scope, current_scope, log
 from .._context.unmarked import note_lost_request, note_serving
 from .._context.xid import parse_xid
 from .._coordinator.client import default_coordinator
@@ -24,6 +24,7 @@ _MAX_DEADLINE_MS = 2**32 - 1
 
 CALL = "x-accede-call"
 PROOF = "x-accede-proof"
+LOST = (_CONTEXT, "none")
 HEADERS = (_XID, _SEATA_XID, PROOF, _DEADLINE, _CONTEXT, CALL)
 ROLLBACK_ONLY = "x-accede-rollback-only"
 JOINED = "x-accede-joined"
@@ -42,6 +43,19 @@ action_names: set[str] = set()
 
 class MissingXidError(InvalidXidError):
     """A strict service got a request without a transaction."""
+
+    def __init__(self, is_lost: bool) -> None:
+        super().__init__(
+            f"this service requires a transaction, and the request has no header {_XID}; nothing "
+            "was done. Usual causes: the caller's HTTP client does not send it, or the call was "
+            "made in another thread or outside any transaction"
+        )
+        self.is_lost = is_lost
+
+
+def refusal_marks(error: InvalidXidError) -> list[tuple[str, str]]:
+    """A caller that has lost its XID may ignore the status, and commit without this request."""
+    return [(ROLLBACK_ONLY, "1")] if isinstance(error, MissingXidError) and error.is_lost else []
 
 
 def outgoing_headers() -> dict[str, str]:
@@ -67,14 +81,22 @@ def _fetch_proofs(xid: str) -> list[str]:
 
 
 def new_call_id(method: object) -> str | None:
-    """What lets the called service recognize a repeat of a call that may write."""
-    return secrets.token_hex(8) if may_write(method) else None
+    """What lets the called service recognize a repeat of a call that may write.
+
+    The call keeps it through its redirects. A GET has a new id for each request instead, because
+    the called service could not tell a redirect to the same path from a repeat.
+    """
+    return random_call_id() if may_write(method) else None
+
+
+def random_call_id() -> str:
+    return secrets.token_hex(8)
 
 
 def call_headers(call_id: str | None) -> dict[str, str]:
     """Like `outgoing_headers`, for one call of a hooked client."""
     own = outgoing_headers()
-    return {**own, CALL: call_id} if own and call_id else own
+    return {**own, CALL: call_id or random_call_id()} if own else own
 
 
 def onward_call_id(call_id: str) -> str:
@@ -100,7 +122,16 @@ def showing_onward_id(environ: MutableMapping[str, Any], scope: Scope) -> Iterat
 def confirmation(scope: Scope) -> list[tuple[str, str]]:
     """Response headers that confirm the request's XID and call id."""
     echo = [(CALL, scope.call_id)] if scope.call_id else []
-    return [(JOINED, str(scope.xid)), *echo]
+    return [(JOINED, scope.xid), *echo] if scope.xid else []
+
+
+def lost_marks(scope: Scope) -> list[tuple[str, str]]:
+    """Response headers for a request that `is_lost`, whose caller may ignore the status."""
+    return [(ROLLBACK_ONLY, "1")] if scope.rollback_reason else []
+
+
+def names_transaction(names: Container[str]) -> bool:
+    return _XID in names or _SEATA_XID in names
 
 
 def may_write(method: object) -> bool:
@@ -111,7 +142,7 @@ def context_headers(strict: bool) -> dict[str, str]:
     """What keeps a called service from taking a call that has lost its XID for an ordinary one."""
     scope = current_scope()
     has_context = scope.xid or scope.is_ordinary or scope.is_suspended
-    return {_CONTEXT: "none"} if strict and not has_context else {}
+    return dict([LOST]) if scope.is_lost or (strict and not has_context) else {}
 
 
 def values_of(header: str) -> list[str]:
@@ -163,23 +194,34 @@ def read_headers(
     if xids:
         deadline = min(map(_read_deadline, values(_DEADLINE)), default=None)
         request, call_id = f"{method} {path}", _read_call_id(values(CALL))
-        return Scope(xids.pop(), deadline, request=request, call_id=call_id, proofs=values(PROOF))
+        return Scope(
+            xids.pop(),
+            deadline,
+            origin=Origin(),
+            request=request,
+            call_id=call_id,
+            proofs=values(PROOF),
+        )
     if strict and CALLBACK_ID.fullmatch(header("webhook-id") or "") and _is_for_action(path):
         # Nothing is verified yet, so this is not `local`. An action's handlers enter that.
         return Scope()
+    is_lost = "none" in values(_CONTEXT)
     if strict and method not in SAFE_METHODS:
-        raise MissingXidError(
-            f"this service requires a transaction, and the request has no header {_XID}; nothing "
-            "was done. Usual causes: the caller's HTTP client does not send it, or the call was "
-            "made in another thread or outside any transaction"
-        )
-    return scope_without_xid(method, "none" in values(_CONTEXT), local_by_default)
+        raise MissingXidError(is_lost)
+    scope = scope_without_xid(method, is_lost, local_by_default)
+    scope.origin = Origin()
+    return scope
 
 
 def scope_without_xid(method: str, is_lost: bool, local_by_default: bool) -> Scope:
     """`is_lost` means that the request belongs to a transaction which it cannot join."""
     is_local = local_by_default and not is_lost
-    scope = Scope(is_local=is_local, is_implied=is_local, is_safe_request=not may_write(method))
+    scope = Scope(
+        is_local=is_local,
+        is_implied=is_local,
+        is_lost=is_lost,
+        is_safe_request=not may_write(method),
+    )
     if is_lost and may_write(method):
         # Any thread may be this request's.
         scope.at_end = note_lost_request(scope)

@@ -1,15 +1,16 @@
 """What the clients share: a failed call makes its transaction roll back."""
 
-from collections.abc import Callable, Collection, Container, Iterator, Mapping
+from collections.abc import Callable, Collection, Container, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from contextvars import ContextVar
+from typing import Self
 from urllib.parse import urlsplit
 
 from .._context.scope import Scope, attempts, current_scope
 from .._context.work import Work
 from .._errors import UsageError
 from .headers import CALL, JOINED, RETRYABLE, ROLLBACK_ONLY, WRITTEN, may_write, values_of
-from .response import may_start_early
+from .response import REDIRECTS_TO_GET, may_start_early
 
 _MARKED = "got the status {}, marked rollback-only"
 # These redirects ask for the same request elsewhere, so nothing was done.
@@ -93,7 +94,7 @@ class HttpCall(Call):
 
     def __init__(self, method: object, url: object, allow: Collection[int]) -> None:
         self._may_write = may_write(method)
-        super().__init__(_http_name(method, url), may_be_late=not self._may_write)
+        super().__init__(http_name(method, url), may_be_late=not self._may_write)
         self._allow, self._may_fail_late = allow, False
 
     def check(self, status: int, headers: Mapping[str, str]) -> None:
@@ -113,6 +114,22 @@ class HttpCall(Call):
             self.check_joined(headers, call_id)
             self._may_fail_late = status != 204 and may_start_early(headers)
 
+    def check_redirects(self, responses: Iterable[tuple[object, int, Mapping[str, str]]]) -> None:
+        """Takes the method, status and headers of each of the call's responses, in order.
+
+        A gateway's redirect turns a POST into a GET, which its service would confirm all the same.
+        """
+        for method, status, headers in reversed(list(responses)):
+            if not may_write(method):
+                continue
+            is_handled = self._scope.xid in values_of(headers.get(JOINED, ""))
+            if status in REDIRECTS_TO_GET and (not is_handled or headers.get(WRITTEN) == "0"):
+                self.fail(
+                    f"was redirected with {status} before it did anything, as to a login page; "
+                    "authenticate the call, or use the final URL"
+                )
+            return
+
     def expect_body(self) -> Work:
         """Returns what the client must end when the rest of the response has arrived."""
         body = _UnreadBody(self._name)
@@ -120,7 +137,7 @@ class HttpCall(Call):
             body.join(self._scope)
         return body
 
-    def __enter__(self) -> HttpCall:
+    def __enter__(self) -> Self:
         return self
 
     def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
@@ -152,14 +169,14 @@ def note_lenient_call(name: str) -> None:
 
 def note_lenient_request(method: object, url: object) -> None:
     if attempts.get() and may_write(method):
-        note_lenient_call(_http_name(method, url))
+        note_lenient_call(http_name(method, url))
 
 
 def note_written(scope: Scope, written: str, is_unsafe: bool = True) -> None:
     """Takes a call's header `x-accede-written`. What the call has written, its caller has too."""
     values = values_of(written)
     if scope.xid and ("1" in values or (is_unsafe and "0" not in values)):
-        scope.has_written = True
+        scope.note_write()
 
 
 def note_retryable(scope: Scope, names: Container[str]) -> None:
@@ -204,15 +221,15 @@ def heed_marks(method: object, url: object, status: int, headers: Mapping[str, s
     is_unsafe = may_write(method) and status not in _NOT_HANDLED
     note_written(current_scope(), headers.get(WRITTEN, ""), is_unsafe)
     if ROLLBACK_ONLY in headers:
-        _fail(current_scope(), _http_name(method, url), _MARKED.format(status))
+        _fail(current_scope(), http_name(method, url), _MARKED.format(status))
     note_retryable(current_scope(), headers)
 
 
 def _fail(scope: Scope, name: str, how: str) -> None:
-    if scope.xid and scope.rollback_reason is None:
+    if (scope.xid or scope.is_lost) and scope.rollback_reason is None:
         scope.roll_back_only(f"the call {name} {how}")
 
 
-def _http_name(method: object, url: object) -> str:
+def http_name(method: object, url: object) -> str:
     parts = urlsplit(str(url))
     return f"{method} {parts.scheme}://{parts.netloc.rpartition('@')[2]}{parts.path}"

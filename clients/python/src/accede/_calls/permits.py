@@ -1,7 +1,7 @@
 """Decides whether a request under an XID may run.
 
 It must prove that it belongs to the transaction. With `x-accede-call`, it also needs the
-coordinator's permit, so that it runs at most once.
+coordinator's permit, so that it runs at most once. A GET needs that only once it has written.
 """
 
 import asyncio
@@ -10,6 +10,7 @@ import os
 import secrets
 import threading
 from collections.abc import Callable
+from concurrent.futures import Future
 from contextlib import suppress
 from dataclasses import dataclass
 from queue import Full, Queue
@@ -56,25 +57,15 @@ def ask_permit(scope: Scope, target: str | None = None) -> Refusal | None:
         return refusal
     if scope.xid:
         note_xid()
-    if not _needs_permit(scope):
+    if scope.call_id is None:
         return None
-    request = {
-        **about(str(scope.xid)),
-        "call": scope.call_id,
-        "target": target or scope.request,
-        "attempt": str(secrets.randbits(64)),
-    }
-    try:
-        call = default_coordinator()._call
-        response = call("Calls/Start", request, attempt_seconds=_SECONDS_PER_START)
-    except (BeginError, CallError) as error:
-        reason = f"the coordinator did not say whether this call has run before: {error}"
-    else:
-        if response["granted"]:
-            release = functools.partial(call, "Calls/Release", request)
-            scope.at_end = functools.partial(_release_if_repeatable, release)
-            return None
-        reason = response.get("reason") or "the coordinator refused it"
+    permit = _Permit(scope, target or scope.request)
+    if not _needs_permit(scope):
+        scope.late_permit, scope.at_end = permit.ask_in_background, permit.release_if_repeatable
+        return None
+    if (reason := permit.ask()) is None:
+        scope.at_end = permit.release_if_repeatable
+        return None
     log.warning("%s did not run in transaction %s: %s", scope.request, scope.xid, reason)
     # An earlier attempt may have written.
     marks = (*confirmation(scope), (WRITTEN, "1"), (ROLLBACK_ONLY, "1"))
@@ -120,13 +111,50 @@ def _needs_permit(scope: Scope) -> bool:
     return scope.call_id is not None and scope.request.partition(" ")[0] not in SAFE_METHODS
 
 
-def _release_if_repeatable(release: Callable[[], object], scope: Scope) -> None:
-    # First, because looking at pending work notices its commits.
-    if obstacle(scope) or (scope.may_have_written and not scope.is_safe_to_repeat):
-        return
-    # A thread may fail to start, as in a subinterpreter.
-    with suppress(Full, RuntimeError):
-        _releases(os.getpid()).put_nowait(release)
+class _Permit:
+    """One attempt's right to run a call."""
+
+    def __init__(self, scope: Scope, target: str) -> None:
+        self._request = {
+            **about(str(scope.xid)),
+            "call": scope.call_id,
+            "target": target,
+            "attempt": str(secrets.randbits(64)),
+        }
+        self._is_granted = False
+        self._answer: Future[str | None] | None = None
+        self._starting = threading.Lock()
+
+    def ask(self) -> str | None:
+        """Returns why the call must not take effect."""
+        try:
+            call = default_coordinator()._call
+            response = call("Calls/Start", self._request, attempt_seconds=_SECONDS_PER_START)
+        except (BeginError, CallError) as error:
+            return f"the coordinator did not say whether this call has run before: {error}"
+        self._is_granted = response["granted"]
+        return None if self._is_granted else response.get("reason") or "the coordinator refused it"
+
+    def ask_in_background(self) -> Future[str | None]:
+        with self._starting:
+            self._answer = self._answer or in_thread(self.ask)
+            return self._answer
+
+    def release_if_repeatable(self, scope: Scope) -> None:
+        # First, because looking at pending work notices its commits.
+        if obstacle(scope) or (scope.may_have_written and not scope.is_safe_to_repeat):
+            return
+        if self._answer:
+            self._answer.add_done_callback(lambda _: self._release())
+        else:
+            self._release()
+
+    def _release(self) -> None:
+        if self._is_granted:
+            release = functools.partial(default_coordinator()._call, "Calls/Release", self._request)
+            # A thread may fail to start, as in a subinterpreter.
+            with suppress(Full, RuntimeError):
+                _releases(os.getpid()).put_nowait(release)
 
 
 @functools.cache

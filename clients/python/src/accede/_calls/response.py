@@ -19,6 +19,7 @@ from .headers import (
     ROLLBACK_ONLY,
     WRITTEN,
     confirmation,
+    may_write,
     onward_call_id,
     values_of,
 )
@@ -29,6 +30,8 @@ _MAX_WAIT_SECONDS = 30
 _MAX_IDLE_SECONDS = 1
 # Transports repeat these as they do a 5xx.
 _RETRIED = (408, 429)
+REDIRECTS_TO_GET = (301, 302, 303)
+"""After these, a client may go on with a GET, and so never repeat its request."""
 _BODY_HEADERS = ("content-type", "content-encoding")
 _LOST = "a local transaction that was open when the response was produced did not commit"
 
@@ -47,6 +50,8 @@ class Verdict:
         self._open_at_response: set[Work] = set()
         self._failure: str | None = None
         self._is_server_error = self._has_tried_rollback = self._has_raised = False
+        self._status: int | None = None
+        self._permit_refusal: str | None = None
 
     @property
     def is_success(self) -> bool:
@@ -81,6 +86,8 @@ class Verdict:
         """Finishes the scope, and returns the refusal, if any."""
         self.scope.is_finished = True
         ask(self.scope)
+        if permit := self._late_permit():
+            self._permit_refusal = permit.result()
         refusal = self._refusal()
         if reason := self._reason_to_roll_back():
             return self._roll_back(reason) or refusal
@@ -94,6 +101,8 @@ class Verdict:
         finally:
             self.scope.is_finished = True
         await ask_async(self.scope)
+        if permit := self._late_permit():
+            self._permit_refusal = await asyncio.wrap_future(permit)
         refusal = self._refusal()
         if reason := self._reason_to_roll_back():
             return await asyncio.wrap_future(in_thread(lambda: self._roll_back(reason))) or refusal
@@ -148,7 +157,34 @@ class Verdict:
                 return
             await asyncio.sleep(pause)
 
+    def _late_permit(self) -> Future[str | None] | None:
+        """An error needs none, because after a write it rolls the transaction back anyway."""
+        scope = self.scope
+        if not (scope.late_permit and self.is_success) or scope.is_safe_to_repeat:
+            return None
+        # This notices commits that no hook has seen.
+        pending(scope)
+        return scope.late_permit() if scope.may_have_written else None
+
+    def _objection(self) -> str | None:
+        """Says why a response that is no error does not stand for a success."""
+        scope, status = self.scope, self._status
+        if not scope.may_have_written:
+            if status in REDIRECTS_TO_GET and may_write(scope.request.partition(" ")[0]):
+                return (
+                    f"{scope.request} was redirected with {status} before it did anything, as to "
+                    "a login page; authenticate the call, use the final URL, or respond with 2xx"
+                )
+        elif scope.handled_exception and status and status < 300 and not scope.is_safe_to_repeat:
+            self._failure = f"raised {scope.handled_exception}, which became the status {status}"
+            return (
+                f"{scope.request} wrote, and then {self._failure}; raise before writing, or if its "
+                "writes are idempotent, call accede.safe_to_repeat"
+            )
+        return self._permit_refusal
+
     def _refusal(self) -> str | None:
+        can_refuse = self._can_refuse
         if self.is_success:
             check_conflict(self.scope)
         reason = obstacle(self.scope, at_end=not self.is_due)
@@ -158,9 +194,13 @@ class Verdict:
             and not all(it.has_committed for it in self._open_at_response)
         ):
             reason = _LOST
+        if self.is_success:
+            # Also beside another reason, because this may find that the request has failed.
+            objection = self._objection()
+            reason = reason or objection
         if reason is None:
             return None
-        refusal = self._text(reason) if self._can_refuse else None
+        refusal = self._text(reason) if can_refuse else None
         if not self.is_marked:
             log.warning("a request tells its caller to roll back %s: %s", self.scope.xid, reason)
         self.is_marked = True
@@ -223,7 +263,7 @@ class BufferedResponse(Verdict):
         headers = list(headers)
         self._body_headers = [it for it in headers if it[0].lower() in _BODY_HEADERS]
         fields = {name.lower(): value.strip().lower() for name, value in headers}
-        self.is_started, self._failure = True, None
+        self.is_started, self._status, self._failure = True, status, None
         if (call_id := self.scope.call_id) and fields.get(WRITTEN) == "1":
             # The response may be that of a service to which the request was passed on.
             self.scope.has_written |= onward_call_id(call_id) in values_of(fields.get(CALL, ""))

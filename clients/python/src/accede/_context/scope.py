@@ -4,6 +4,7 @@ import functools
 import itertools
 import logging
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterable, Iterator
+from concurrent.futures import Future
 from contextlib import contextmanager
 from contextvars import ContextVar
 from dataclasses import dataclass, field
@@ -14,6 +15,7 @@ from .deferred import refuse_deferred
 from .unmarked import may_have_lost_xid, note_xid
 
 if TYPE_CHECKING:
+    from .enclosing import LocalWork
     from .work import Attempt, Work
 
 
@@ -49,6 +51,15 @@ class Gate(Protocol):
 
 
 @dataclass(eq=False)
+class Origin:
+    """What all scopes of one request share, in whichever thread or task they run."""
+
+    local_work: set[LocalWork] = field(default_factory=set)
+    error_status: Callable[[], object] = lambda: None
+    """The error status that the handler has set, if its framework lets it set one and go on."""
+
+
+@dataclass(eq=False)
 class Scope:
     """A stretch of code that runs in one transaction, or in none.
 
@@ -66,6 +77,9 @@ class Scope:
     """It marks a server's startup and shutdown, and in between gives way to `OUTSIDE`."""
     is_suspended: bool = False
     """There is no XID on purpose, but writes are not allowed by that."""
+    is_lost: bool = False
+    """It serves a request that belongs to a transaction, but has come without the XID."""
+    origin: Origin | None = None
     is_safe_request: bool = False
     """It is `local` only by default, for a method such as GET."""
     enclosing: Scope | None = None
@@ -85,7 +99,14 @@ class Scope:
     """Its `x-accede-proof`, which must be checked before it runs."""
     at_end: Callable[[Scope], object] | None = None
     """Releases the request's permit if the call may be repeated, or ends `note_lost_request`."""
+    late_permit: Callable[[], Future[str | None]] | None = None
+    """Asks once for the permit of a GET, which needs none until it writes. Gives the refusal."""
     rollback_reason: str | None = None
+    """Without an XID, it says that the caller of a request that `is_lost` must roll back."""
+    error_response: object = None
+    """The status of an error response that was produced inside its transaction."""
+    handled_exception: str | None = None
+    """What its handler raised after it may have written, if the framework has caught that."""
     has_written: bool = False
     """It may have added work to its transaction, which a repeated request would add again."""
     is_safe_to_repeat: bool = False
@@ -94,6 +115,8 @@ class Scope:
     """The calls that may write, and whose response has not arrived or never will."""
     has_conflict: bool = False
     """A conflict has rolled back a local transaction, and nothing has repeated that yet."""
+    has_unsent_write: bool = False
+    """A write has found its connection broken, and nothing has repeated that yet."""
     is_retryable: bool = False
     """It or a service that it called has met a conflict, and it has not got past that. Unlike
     `has_conflict`, this is no reason for a rollback, so it outlasts an error handler's reads."""
@@ -126,6 +149,10 @@ class Scope:
         """Whether its code runs as in `local` now."""
         is_unmarked = self is OUTSIDE or self.is_suspended
         return self.is_local or (is_unmarked and not may_have_lost_xid())
+
+    @property
+    def is_explicitly_local(self) -> bool:
+        return self.is_local and not self.is_implied
 
     @property
     def live_xid(self) -> str | None:
@@ -202,6 +229,11 @@ class Scope:
         is_enclosed = self.enclosing is not None and self.enclosing.live_xid is not None
         is_safe_request = self.is_safe_request and not self.is_over
         return "nowait" if self.is_local and (is_safe_request or is_enclosed) else "wait"
+
+    def note_write(self) -> None:
+        self.has_written = True
+        if self.late_permit and not (self.is_safe_to_repeat or self.is_finished):
+            self.late_permit()
 
     def note_progress(self) -> None:
         """After a retry or a write, an earlier conflict no longer explains a failure."""

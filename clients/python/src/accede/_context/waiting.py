@@ -26,6 +26,12 @@ def running_loop() -> asyncio.AbstractEventLoop | None:
     return None
 
 
+def running_task() -> object:
+    """The asyncio task, or else the id of the thread or of gevent's greenlet."""
+    loop = asyncio._get_running_loop()
+    return (loop and asyncio.current_task(loop)) or threading.get_ident()
+
+
 def pauses(first: float, longest: float) -> Iterator[float]:
     """Yields seconds that double up to a limit, without end."""
     while True:

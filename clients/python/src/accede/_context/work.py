@@ -157,6 +157,11 @@ def check_conflict(scope: Scope) -> None:
             "a conflict rolled back a local transaction, and its error was caught without "
             "repeating it; let the error through, or use accede.retry"
         )
+    if scope.has_unsent_write and not scope.rollback_reason:
+        scope.rollback_reason = (
+            "a write found its connection broken, and its error was caught without repeating it; "
+            "let the error through, or repeat the write"
+        )
 
 
 def refuse_abandoned_work(scope: Scope) -> None:

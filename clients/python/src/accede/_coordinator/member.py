@@ -9,6 +9,7 @@ from http.client import HTTPConnection, HTTPException, HTTPSConnection
 from typing import Any
 from urllib.parse import urlsplit
 
+from .._context.scope import OUTSIDE, entered
 from .credentials import Credentials, CredentialsError
 from .process import describe_process
 
@@ -113,7 +114,9 @@ class Member:
             connection.timeout = timeout
             if connection.sock:
                 connection.sock.settimeout(timeout)
-            connection.request("POST", path, json.dumps(request).encode(), headers)
+            # Otherwise it would count as a plain call of the current transaction.
+            with entered(OUTSIDE):
+                connection.request("POST", path, json.dumps(request).encode(), headers)
             response = connection.getresponse()
             body = response.read(_MAX_RESPONSE_BYTES)
         except BaseException:

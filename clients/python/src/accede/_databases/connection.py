@@ -2,20 +2,21 @@
 
 import asyncio
 import re
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from enum import Enum, IntEnum, auto
 from typing import Any
 from weakref import WeakKeyDictionary
 
-from .._context.enclosing import note_local_transaction
+from .._context.enclosing import LocalWork
 from .._context.scope import OUTSIDE, Scope, attempts, current_scope, inherited_scope
 from .._context.unmarked import is_serving, warn_of_write
-from .._context.waiting import in_thread
-from .._context.work import Attempt, Work
-from .errors import is_conflict, is_definite, is_refused_write
-from .sql_text import begins_with_write, is_one_select
+from .._context.waiting import in_thread, running_task
+from .._context.work import Attempt
+from .errors import is_conflict, is_definite, is_outage, is_refused_write
+from .history import History
+from .sql_text import begins_with_write, is_one_select, may_write, only_reads
 
 _QUESTION = "SHOW accede.state"
 _DIRECT_QUESTION = (
@@ -25,11 +26,23 @@ _DIRECT_QUESTION = (
 # These need no XID, and some drivers refuse a SET in the failed transaction that they end.
 ENDING = re.compile(r"\s*(COMMIT|ROLLBACK)(\s+TO\s+(SAVEPOINT\s+)?\w+)?\s*;?\s*", re.IGNORECASE)
 
+UNKNOWN = "?"
+"""Stands in for a statement without a text, and so counts as one that may write."""
+
 _OWN_DEFAULT = re.compile(r"accede\.xid\W+(required|local)|~local")
 
 _RUNNING = "a statement was still running at the end; wait for the thread or task that sent it"
 _FAILED = "a local transaction had failed and was still open at the end; roll it back, or raise"
 _BROKEN = "a connection broke while its local transaction was still open"
+_OUTAGE = (
+    "a local transaction that may have written lost its connection to the proxy, or the proxy lost "
+    "the coordinator; let that error through, and repeat the whole transaction"
+)
+_POOLER = (
+    "accede: this connection reaches the proxy through a pooler such as PgBouncer, whose clients "
+    "would inherit each other's XIDs; connect the service to the proxy, and put the pooler behind "
+    "it with --behind-pooler"
+)
 _OPEN = (
     "a local transaction that wrote was still open at the end; commit the session, or leave "
     "atomic(), inside accede.transaction or the request"
@@ -87,6 +100,12 @@ class Link:
         """It reaches the database itself."""
         self.has_own_default = False
         """Its login says `required` or `local`, which then decides about code without a context."""
+        self.is_in_test_case: Callable[[], bool] = lambda: False
+        """Whether a test case has wrapped everything in a local transaction."""
+        # A pooler passes the proxy's parameter on, but makes up a process id of its own.
+        announced = self.parameter("accede.pid")
+        pid = self.backend_pid() if announced else None
+        self._is_behind_pooler = pid is not None and str(pid % 2**32) != announced
         self._has_told_xid = False
         self._reads_can_wait = self.parameter("accede.reads") == "wait"
         self._told_reads: str | None = "wait"
@@ -114,6 +133,9 @@ class Link:
         """What PostgreSQL or the proxy has last reported, without a round trip."""
         return None
 
+    def backend_pid(self) -> int | None:
+        return None
+
     def unsupported(self, text: str) -> Exception:
         """The driver's error for a statement that is not supported."""
         raise NotImplementedError
@@ -131,6 +153,14 @@ class Link:
 
     def is_lost(self) -> bool:
         """Whether the driver has noticed a broken connection without telling the application."""
+        return False
+
+    def is_closed(self) -> bool:
+        """For drivers whose error does not say that it has ended the connection."""
+        return False
+
+    def has_ended_unseen(self) -> bool:
+        """Whether the application has ended the local transaction on the driver's own object."""
         return False
 
     def probe(self) -> object:
@@ -157,6 +187,8 @@ class Link:
         return self._reads_can_wait and reads != self._told_reads
 
     def tell(self, setting: str, reads: str) -> Iterator[Query]:
+        if self._is_behind_pooler:
+            raise self.unsupported(_POOLER)
         if setting != self.told and not self.is_standby:
             # If the hook is interrupted, the statement may or may not have arrived.
             self.told = None
@@ -169,16 +201,17 @@ class Link:
             self._told_reads = reads
 
     def start(self, statement: object) -> Iterator[Query]:
+        self._notice_unseen_end()
         scope, state, local = current_scope(), self.state(), self.local
         if local is None or (state is State.IDLE and not local.is_running):
             self._end(committed=False)
             local = self.local = LocalTransaction(self, commits=state is State.IDLE)
-            note_local_transaction(local, lambda it: it._state() is not State.IDLE)
         # Another task may have learned of the commit, but half of this must not become ordinary.
         inherited = inherited_scope()
         if inherited.xid and inherited.successor and local.joined in (inherited.xid, "closed"):
             scope = inherited
-        local.is_running = True
+        local.is_running, local.task = True, running_task()
+        local.statement, local.is_sent = UNKNOWN if statement is None else statement, False
         local.statements += 1
         local.attempts.update(attempts.get())
         local.only_statement = statement if local.statements == 1 else None
@@ -199,31 +232,35 @@ class Link:
             yield from local.look_before_leaving(can_ask=state is State.OPEN)
         local.found = None
         yield from self.tell(setting, scope.reads)
+        local.is_sent = True
 
-    def start_ending(self, commits: bool) -> None:
+    def start_ending(self, commits: bool, statement: object = None) -> None:
+        """`statement` matters if it may be a rollback to a savepoint."""
+        self._notice_unseen_end()
         # Unlike the proxy, the database takes a SET back with a rollback, which may restore an XID.
         if self.is_direct and self._has_told_xid:
             self.told = None
         if local := self.local:
             local.is_running, local.found, local.only_statement = True, None, None
             local.commits = commits and self.state() is not State.FAILED
+            local.statement, local.is_sent = statement, True
 
     def stop(self, error: BaseException | None) -> None:
-        if error is not None and self.told == "closed" and is_refused_write(error):
-            inherited_scope().note_refusal("write")
+        if error is not None and is_refused_write(error):
+            self._note_refused_write()
         if not (local := self.local):
             return
         state, local.has_just_failed = self.state(), error is not None
         local.notice_commit()
         if error is not None:
             local.note_error(error)
-        elif local.joining is not None:
-            local.joined = local.joining
+        else:
+            local.note_success()
         if state is State.IDLE:
             self._end(committed=error is None and local.commits)
         elif state is not State.BUSY:
             local.commits = False
-        local.is_running, local.joining = False, None
+        local.is_running, local.joining, local.statement = False, None, None
 
     @contextmanager
     def stopping(self) -> Iterator[None]:
@@ -234,23 +271,40 @@ class Link:
             raise
         self.stop(None)
 
+    def _note_refused_write(self) -> None:
+        if self.told == "closed":
+            inherited_scope().note_refusal("write")
+        elif (scope := current_scope()).is_lost:
+            scope.roll_back_only("a write was refused, because its request has no XID")
+
+    def _notice_unseen_end(self) -> None:
+        # That may have been a commit, whose hooks must not be lost.
+        if self.local and self.local.history.is_followed and self.has_ended_unseen():
+            self.local.history.end(committed=True)
+
     def _end(self, committed: bool) -> None:
         local, self.local = self.local, None
         if local:
             local.end(committed)
 
 
-class LocalTransaction(Work):
+class LocalTransaction(LocalWork):
     """A connection's transaction, or one statement in autocommit mode."""
 
     def __init__(self, link: Link, commits: bool) -> None:
-        super().__init__()
         self._link = link
         self.commits = commits
         """If the running statement succeeds and leaves the connection idle, it has committed."""
         self.has_just_failed = False
         """Not every driver knows a failed transaction from an open one."""
         self.statements = 0
+        self.history = History()
+        self.task: object = None
+        """The task or thread that has sent its last statement."""
+        self.statement: object = None
+        """The text of the running statement. A COMMIT may have none."""
+        self.is_sent = False
+        """The package's own queries are done, so the running statement may reach the server."""
         self.attempts: set[Attempt] = set()
         """Those that have sent its statements. Its commit may be noticed outside them."""
         self.only_statement: object = None
@@ -263,6 +317,7 @@ class LocalTransaction(Work):
         self.found: Found | None = None
         """The database's answer since the last statement."""
         self._announced = link.parameter("accede.written")
+        super().__init__()
 
     def notice_commit(self) -> None:
         """The proxy announces each commit that has added writes to a global transaction."""
@@ -270,28 +325,77 @@ class LocalTransaction(Work):
         if announced and announced != self._announced:
             self._announced = announced
             self.note_written(announced.partition(" ")[0])
+            self.history.end(committed=True)
 
     def note_written(self, xid: str | None) -> None:
         for scope in self._scopes_in(xid):
-            scope.has_written = True
+            scope.note_write()
+            scope.has_unsent_write = False
             scope.note_progress()
             for attempt in list(self.attempts):
                 attempt.has_written |= attempt.xid == xid
 
+    def note_success(self) -> None:
+        if self.joining is not None:
+            self.joined = self.joining
+        if self.is_sent and self.statement:
+            self.history.add(self.statement)
+
     def note_error(self, error: BaseException) -> None:
         self.note_failure()
+        if is_outage(error) or self._link.is_closed():
+            self._note_outage()
         if is_conflict(error):
             for scope in self._scopes_in(self._link.told):
                 scope.has_conflict = scope.is_retryable = True
         elif self.commits and not is_definite(error) and not is_one_select(self.only_statement):
             self.note_written(self._link.told)
 
+    def _note_outage(self) -> None:
+        """The proxy cannot tell the coordinator of this loss, as it does of others."""
+        statement = None if self._link.is_pool_reset(self.statement) else self.statement
+        is_writing = bool(statement) and self.is_sent and may_write(statement)
+        for scope in list(self._scopes):
+            if is_writing or self.history.may_have_written():
+                scope.rollback_reason = scope.rollback_reason or _OUTAGE
+            elif statement and not only_reads(statement):
+                scope.has_unsent_write = True
+
     def end(self, committed: bool) -> None:
         self.notice_commit()
         if committed and not self._link.is_pool_reset(self.only_statement):
             for scope in self._scopes_in(self.joined):
-                scope.has_conflict = False
+                scope.has_conflict = scope.has_unsent_write = False
         super().end(committed)
+        self.history.end(committed)
+
+    def is_open(self) -> bool:
+        return self._state() is not State.IDLE
+
+    def is_of_test_case(self) -> bool:
+        return self._link.is_in_test_case()
+
+    def has_failed(self) -> bool:
+        return self.has_just_failed or self._state() is State.FAILED
+
+    def has_open_write(self) -> bool:
+        if not self.is_open() or not self.history.may_have_written():
+            return False
+        return self.history.has_write() if self.found is None else self.found is Found.WRITES
+
+    def look(self) -> None:
+        if self._is_worth_a_look():
+            with suppress(Exception):
+                self._note(self.statements, self._link.probe())
+
+    async def look_async(self) -> None:
+        if self._is_worth_a_look():
+            with suppress(Exception):
+                self._note(self.statements, await self._link.probe_async())
+
+    def _is_worth_a_look(self) -> bool:
+        is_unknown = self.found is None and self._state() is State.OPEN
+        return is_unknown and self.history.may_have_written()
 
     def problem(self, scope: Scope) -> str | None:
         state = self._state()

@@ -1,5 +1,7 @@
 """Reads the errors of all drivers, without importing any."""
 
+import re
+
 MYSQL_PACKAGES = ("pymysql", "MySQLdb", "aiomysql", "asyncmy")
 # A deadlock, and MariaDB's serialization failure. Both roll the whole local transaction back.
 _MYSQL_CONFLICTS = (1213, 1020)
@@ -7,6 +9,14 @@ _MYSQL_DRIVER_ERRORS = range(2000, 3000)
 _CONFLICTS = ("40001", "40P01")
 # A broken connection, a server that shuts down, and an unknown completion.
 _IN_DOUBT = ("08", "57P", "40003")
+# MySQL's numbers for a server that stops or has killed the session, and a lost connection.
+_MYSQL_DISCONNECTIONS = (1053, 1158, 1429, 1927, 2006, 2013, 2055, 4031)
+# pg8000 has only these words.
+_PG8000_DISCONNECTIONS = ("network error", "connection is closed")
+# The proxy uses the same codes for failures that the coordinator knows of.
+_NO_COORDINATOR = re.compile(
+    "so nothing was sent|outcome of the request is unknown|coordinator is unreachable"
+)
 
 
 def error_code(error: BaseException | None) -> object:
@@ -36,6 +46,18 @@ def is_conflict(error: BaseException) -> bool:
 
 def is_refused_write(error: BaseException) -> bool:
     return sqlstate(error) in ("0A000", "25006") or mysql_number(error) in (1235, 1792)
+
+
+def is_outage(error: BaseException) -> bool:
+    """Whether a connection is lost, or the proxy is stopping or cannot reach the coordinator."""
+    code = mysql_number(error) or sqlstate(error)
+    if code in ("40000", 1180):
+        return bool(_NO_COORDINATOR.search(str(error)))
+    if isinstance(code, int):
+        return code in _MYSQL_DISCONNECTIONS
+    if code:
+        return str(code).startswith(("080", "57P"))
+    return isinstance(error, ConnectionError) or str(error) in _PG8000_DISCONNECTIONS
 
 
 def is_definite(error: BaseException) -> bool:

@@ -36,6 +36,17 @@ _HARMLESS_BEFORE_PARENTHESIS = re.compile(
     "|then|else|case|between|like|ilike|is|distinct|limit|offset|lateral|cast|coalesce|nullif"
     "|greatest|least|now|lower|upper|length|abs|trim|char|varchar|numeric|decimal|timestamp"
 )
+_BUILT_IN_CALL = re.compile(
+    r"\b(pg_catalog\.)?(count|sum|min|max|avg|over|filter|version|database|connection_id"
+    r"|current_(setting|schema|database)|pg_\w+)\s*\(",
+    re.IGNORECASE,
+)
+_SAVEPOINT = re.compile(
+    r"(?:\A|;)\s*(SAVEPOINT|RELEASE|ROLLBACK)(?:(?<=ROLLBACK)(?:\s+WORK|\s+TRANSACTION)?\s+TO)?"
+    r"""(?:\s+SAVEPOINT)?\s+["`]?([^"`\s;]+)""",
+    re.IGNORECASE,
+)
+_COMMIT = re.compile(r"(COMMIT|END)\b", re.IGNORECASE)
 _SELECT_WITHOUT_INTO = re.compile(r"\s*SELECT\b(?!.*(\bINTO\b|/\*))", re.IGNORECASE | re.DOTALL)
 
 
@@ -100,14 +111,33 @@ def begins_with_write(statement: object) -> bool:
     return any(map(_WRITE.match, statements_of(statement)))
 
 
+def may_write(statement: object) -> bool:
+    """Unlike `only_reads`, this expects a write in any function of the application."""
+    parts = (_BUILT_IN_CALL.sub("coalesce(", part) for part in statements_of(statement))
+    return not only_reads(statement) or any(map(_calls_own_function, parts))
+
+
+def commits(statement: object) -> bool:
+    return any(map(_COMMIT.match, statements_of(statement)))
+
+
+def savepoint_commands(statement: object) -> list[tuple[str, str]]:
+    """Pairs of `savepoint`, `release` or `rollback`, and the savepoint's name."""
+    return _SAVEPOINT.findall(_outline(statement).lower())
+
+
 def is_one_select(statement: object) -> bool:
     return [part[:6].upper() for part in statements_of(statement)] == ["SELECT"]
 
 
 def is_plain_select(code: str) -> bool:
     """Whether one of `statements_of` is a SELECT that names no function of the application."""
-    return bool(_SELECT_WITHOUT_INTO.match(code)) and all(
-        not qualifier and _HARMLESS_BEFORE_PARENTHESIS.fullmatch(word.lower())
+    return bool(_SELECT_WITHOUT_INTO.match(code)) and not _calls_own_function(code)
+
+
+def _calls_own_function(code: str) -> bool:
+    return any(
+        qualifier or not _HARMLESS_BEFORE_PARENTHESIS.fullmatch(word.lower())
         for qualifier, word in _PARENTHESIS.findall(code)
     )
 

@@ -77,7 +77,9 @@ class Local(_Mark):
 
     def _scope(self, outer: Scope) -> Scope:
         enclosing = outer.transaction or self._step_of
-        return Scope(is_local=True, enclosing=enclosing, undecided=outer.undecided)
+        return Scope(
+            is_local=True, enclosing=enclosing, undecided=outer.undecided, origin=outer.origin
+        )
 
 
 class Job(_Mark):
@@ -115,7 +117,12 @@ def use_xid(xid: str | None) -> AbstractContextManager[None]:
     """
     if xid is None:
         outer = current_scope()
-        scope = Scope(is_suspended=True, enclosing=outer.transaction, undecided=outer.undecided)
+        scope = Scope(
+            is_suspended=True,
+            enclosing=outer.transaction,
+            undecided=outer.undecided,
+            origin=outer.origin,
+        )
         return entered(scope)
     return _joined(parse_xid(xid))
 
@@ -152,7 +159,7 @@ def decorate[Function: Callable[..., Any]](
     def check(around: object, result: Any) -> Any:
         # A transaction has further rules.
         if own := getattr(around, "_check_result", None):
-            own(result)
+            own(function, result)
         return refuse_deferred(result, function, name)
 
     async def run_async(*args: Any, **kwargs: Any) -> Any:

@@ -57,13 +57,19 @@ class Hook:
             raise TypeError(f"a hook must be a function, not {type(function).__name__}")
         if is_generator_function(function):
             raise TypeError(f"the hook {function!r} is a generator, so a call would not run it")
-        self._outcome = outcome
+        self.outcome = outcome
         # A transaction that began inside an attempt may commit even if the attempt fails.
         self._attempts = [attempt for attempt in during if attempt.xid == xid]
         self._function, self._xid, self._loop = function, xid, running_loop()
 
     def is_due(self, outcome: Outcome | None) -> bool:
-        return outcome is self._outcome and not any(it.has_failed for it in self._attempts)
+        return outcome is self.outcome and not any(it.has_failed for it in self._attempts)
+
+    def log_drop(self) -> None:
+        log.warning(
+            "dropped the hook %r, because its local transaction or savepoint did not commit",
+            self._function,
+        )
 
     def run(self) -> None:
         here = running_loop()

@@ -9,11 +9,18 @@ from contextlib import AbstractContextManager, ExitStack, asynccontextmanager, s
 from types import CodeType, FunctionType
 from typing import Any
 
-from .._context.scope import Resumable, entered, inherited_scope
+from .._context.scope import Resumable, current_scope, entered, inherited_scope
 from .._imports import when_imported
+from .error_responses import if_error
 
 _handlers: weakref.WeakSet[Any] = weakref.WeakSet()
 """The functions that a route calls, without their decorators."""
+
+
+def mark_transactional[Function: Callable[..., Any]](wrapper: Function) -> Function:
+    """An attribute, because `functools.wraps` passes it on to further decorators."""
+    vars(wrapper)["_accede_transactional"] = True
+    return wrapper
 
 
 def refuse_decorating_a_route(function: Any) -> None:
@@ -81,6 +88,41 @@ def _hook_fastapi_routes(module: Any) -> None:
     router = module.APIRouter
     router.add_api_route = noting(router.add_api_route)
     router.add_api_websocket_route = noting(router.add_api_websocket_route)
+    plain_run = module.run_endpoint_function
+
+    @functools.wraps(plain_run)
+    async def run_endpoint(*, dependant: Any, values: dict[str, Any], **options: Any) -> Any:
+        """A handler may set its status on a parameter, and return only the body."""
+        response, origin = values.get(dependant.response_param_name), current_scope().origin
+        if response and origin:
+            origin.error_status = lambda: response.status_code and if_error(response.status_code)
+        return await plain_run(dependant=dependant, values=values, **options)
+
+    module.run_endpoint_function = run_endpoint
+
+
+@when_imported("fastapi.params")
+def _hook_fastapi_declarations(module: Any) -> None:
+    def checking(plain_init: Callable[..., None]) -> Callable[..., None]:
+        @functools.wraps(plain_init)
+        def init(declaration: Any, *args: Any, **kwargs: Any) -> None:
+            plain_init(declaration, *args, **kwargs)
+            _refuse_transactional_dependency(declaration.dependency)
+
+        return init
+
+    for kind in (module.Depends, module.Security):
+        kind.__init__ = checking(kind.__init__)
+
+
+def _refuse_transactional_dependency(dependency: Any) -> None:
+    function = dependency if inspect.isroutine(dependency) else type(dependency).__call__
+    if getattr(function, "_accede_transactional", None) is True:
+        raise TypeError(
+            f"the dependency {function.__qualname__} has @accede.transaction, which would commit "
+            "before the handler runs; decorate the handler, or put `with accede.transaction(…)` "
+            "around a `yield`. To commit first on purpose, use that `with` without a `yield`"
+        )
 
 
 class _Dependency:

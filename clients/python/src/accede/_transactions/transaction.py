@@ -9,6 +9,7 @@ from contextlib import ExitStack, suppress
 from datetime import timedelta
 from typing import Any
 
+from .._context.enclosing import LocalWork, older_local_work
 from .._context.scope import Hooks, Scope, carry, current_scope, entered
 from .._context.waiting import in_thread, seconds
 from .._context.work import (
@@ -26,11 +27,18 @@ from .._coordinator.late_work import learn_decision, learn_decision_async
 from .._errors import UsageError, describe
 from .blocks import decorate
 from .commit_hooks import OwnHooks
+from .error_responses import error_status_of
 from .held_lock import begin, enclosing_coordinator
 from .keys import ARGUMENTS, Key, KeyOptions, keyed
 from .rerun import rerunning
 from .returned_work import refuse_returned_work
-from .routes import refuse_decorating_a_route
+from .routes import mark_transactional, refuse_decorating_a_route
+
+_OLDER_WRITE = (
+    "a local transaction that began before it has written and is still open, so it could fail "
+    "after this commit; begin accede.transaction first (under ATOMIC_REQUESTS, use "
+    "non_atomic_requests), give it a key, or claim a job inside accede.local"
+)
 
 
 def transaction(
@@ -100,10 +108,14 @@ class Transaction:
         self._inner = InnerTransaction(name)
         self._exits = ExitStack()
         self._undecided: set[Hooks] = set()
+        self._older_work: list[LocalWork] = []
+        self._earlier_status: object = None
+        """An error status that the request's handler had set before this began."""
 
     def __call__[Function: Callable[..., Any]](self, function: Function) -> Function:
         refuse_decorating_a_route(function)
-        return keyed(function, self._key, self._around) if self._key else self._around(function)
+        wrapper = keyed(function, self._key, self._around) if self._key else self._around(function)
+        return mark_transactional(wrapper)
 
     def _around[Function: Callable[..., Any]](self, function: Function) -> Function:
         settings = self._name, self._timeout, self._given_coordinator, self._undo_wait
@@ -112,8 +124,11 @@ class Transaction:
             return rerunning(function, new, self._retries)
         return decorate(function, new, "accede.transaction")
 
-    def _check_result(self, result: object) -> None:
+    def _check_result(self, function: Callable[..., Any], result: object) -> None:
         refuse_returned_work(self._name, result)
+        # If this has joined another transaction, the middleware or the outer function decides.
+        if self._hooks:
+            self._scope.error_response = error_status_of(function, result)
 
     def __enter__(self) -> str:
         learn_decision()
@@ -126,6 +141,10 @@ class Transaction:
             try:
                 if not _is_interruption(error):
                     ask(self._scope)
+                if error is None:
+                    self._older_work = older_local_work(self._scope)
+                    for older in self._older_work:
+                        older.look()
             except BaseException as interruption:
                 self._ending(hooks, interruption)()
                 raise
@@ -152,6 +171,10 @@ class Transaction:
             try:
                 if not _is_interruption(error):
                     await ask_async(self._scope)
+                if error is None:
+                    self._older_work = older_local_work(self._scope)
+                    for older in self._older_work:
+                        await older.look_async()
             except BaseException as interruption:
                 in_thread(self._ending(hooks, interruption))
                 raise
@@ -204,7 +227,11 @@ class Transaction:
         if self._scope.undecided is not None:
             self._undecided = self._scope.undecided
             self._undecided.add(self._hooks)
-        self._scope = Scope(xid, deadline, ends_synchronously=synchronously, hooks=self._hooks)
+        if origin := self._scope.origin:
+            self._earlier_status = origin.error_status()
+        self._scope = Scope(
+            xid, deadline, origin=origin, ends_synchronously=synchronously, hooks=self._hooks
+        )
         self._exits.enter_context(entered(self._scope))
         return xid
 
@@ -226,7 +253,7 @@ class Transaction:
         if error is None:
             check_conflict(self._scope)
         # The coordinator learns of a branch at its local commit, so it would not miss an open one.
-        reason = obstacle(self._scope) if error is None else describe(error)
+        reason = (obstacle(self._scope) or self._objection()) if error is None else describe(error)
         waits = not _is_interruption(error) and not could_block_undo(self._scope)
         undo_wait = self._undo_wait if waits else 0
         if reason is None and self._scope.remote_work:
@@ -257,6 +284,18 @@ class Transaction:
                 self._scope.leave_pools()
 
         return end
+
+    def _objection(self) -> str | None:
+        """Says why a commit could keep only half of the work, although none of it is pending."""
+        scope = self._scope
+        current = scope.origin and scope.origin.error_status()
+        status = scope.error_response or (current != self._earlier_status and current)
+        if status and scope.may_have_written:
+            return (
+                f"it wrote, and then responded with the error status {status}; raise an exception "
+                "to roll back, or build that response after the transaction to keep its writes"
+            )
+        return _OLDER_WRITE if any(it.has_open_write() for it in self._older_work) else None
 
     def _note(self, hooks: OwnHooks, verdict: Verdict) -> None:
         # In this order, because another thread may be looking for hooks that are due.

@@ -1,5 +1,7 @@
 """Finds the local transactions that Django has bound to the caller's thread."""
 
+import weakref
+from collections.abc import Callable
 from typing import Any
 
 from django.db import connections
@@ -14,6 +16,12 @@ def has_written_before(moment: int) -> bool:
     drivers = [it.connection for it in connections.all(initialized_only=True)]
     hooked = [link.local for link in map(link_of, drivers) if link]
     return any(local and local.began < moment and local.may_have_open_write() for local in hooked)
+
+
+def check_for_test_case(connection: Any) -> Callable[[], bool]:
+    # Weak, or the check would keep its own connection alive.
+    wrapper = weakref.ref(connection)
+    return lambda: any(it._from_testcase for it in getattr(wrapper(), "atomic_blocks", ()))
 
 
 def watch_atomic(connection: Any) -> None:

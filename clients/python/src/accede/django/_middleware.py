@@ -12,7 +12,13 @@ from django.core.exceptions import ImproperlyConfigured
 from django.http import HttpRequest, HttpResponse, HttpResponseBadRequest
 
 from .._calls.body import BufferedBody
-from .._calls.headers import REFUSAL_TYPE, read_environ, showing_onward_id
+from .._calls.headers import (
+    REFUSAL_TYPE,
+    lost_marks,
+    read_environ,
+    refusal_marks,
+    showing_onward_id,
+)
 from .._calls.permits import Refusal, ask_permit, ask_permit_async, is_served_further_out
 from .._calls.response import BufferedResponse, Verdict
 from .._context.scope import Resumable, Scope
@@ -49,7 +55,9 @@ class XidMiddleware:
         try:
             scope = read_environ(request.META, self._strict, self._local_by_default)
         except InvalidXidError as error:
-            refusal = HttpResponseBadRequest(str(error), content_type=REFUSAL_TYPE)
+            refusal = HttpResponseBadRequest(
+                str(error), content_type=REFUSAL_TYPE, headers=dict(refusal_marks(error))
+            )
             return _ready(refusal) if self._is_async else refusal
         if is_served_further_out(scope):
             return self._get_response(request)
@@ -69,6 +77,8 @@ class XidMiddleware:
                 response = _with_body_in(steps, scope, self._get_response(request))
             if scope.xid:
                 _Exchange(scope, response).hold(is_asgi=hasattr(request, "scope"))
+            elif scope.is_lost:
+                _mark_lost(scope, response)
             return response
         except BaseException as error:
             Verdict(scope).abort(error)
@@ -85,6 +95,8 @@ class XidMiddleware:
                 response = _with_body_in(steps, scope, await self._get_response(request))
             if scope.xid:
                 await _Exchange(scope, response).hold_async()
+            elif scope.is_lost:
+                _mark_lost(scope, response)
             return response
         except BaseException as error:
             await Verdict(scope).abort_async(error)
@@ -171,6 +183,11 @@ class _Exchange:
             response.streaming_content = _one_chunk(body) if response.is_async else [body]
         else:
             response.content = body
+
+
+def _mark_lost(scope: Scope, response: Any) -> None:
+    for name, value in lost_marks(scope):
+        response[name] = value
 
 
 def _refuse_call(refusal: Refusal) -> HttpResponse:

@@ -12,10 +12,12 @@ from django.core.exceptions import ImproperlyConfigured
 from django.db import DEFAULT_DB_ALIAS, connections
 from django.db.backends.base.base import BaseDatabaseWrapper
 from django.db.backends.signals import connection_created
+from django.db.transaction import Atomic
 
 from .._actions.handlers import handler_contexts
 from .._actions.remote_work import enclosing_write_checks
 from .._coordinator.late_work import wait_for_decision
+from .._databases.after_commit import running_postponed
 from .._databases.drivers import hook
 from .._databases.errors import mysql_package
 from .._databases.mysql.drivers import hook_and_ask
@@ -24,7 +26,7 @@ from .._databases.postgresql.dbapi import ending, hook_all_cursors
 from .._databases.registry import discoveries, note_connection, note_database
 from .._transactions.hook import thread_cleanups
 from ._aliases import check_settings, is_outside, joins, may_join
-from ._enclosing import has_written_before, watch_atomic
+from ._enclosing import check_for_test_case, has_written_before, watch_atomic
 from ._on_commit import defer_on_commit
 from ._own_work import mark_own_work
 from ._silent_rollbacks import notice_silent_rollbacks
@@ -42,6 +44,7 @@ class AccedeConfig(AppConfig):
         checks.register(check_middleware)
         defer_on_commit()
         notice_silent_rollbacks()
+        _watch_commits()
         _delay_late_connections()
         mark_own_work()
         # Django raises this if neither driver for PostgreSQL is installed.
@@ -72,6 +75,12 @@ def _note_databases() -> None:
 def _discover_default() -> None:
     if is_database(DEFAULT_DB_ALIAS):
         note_database(DEFAULT_DB_ALIAS)
+
+
+@functools.cache
+def _watch_commits() -> None:
+    for owner, name in ((Atomic, "__exit__"), (BaseDatabaseWrapper, "commit")):
+        setattr(owner, name, running_postponed(getattr(owner, name)))
 
 
 @functools.cache
@@ -110,7 +119,9 @@ def _hook_postgresql_backend() -> None:
 def _hook(connection: BaseDatabaseWrapper, **signal: object) -> None:
     watch_atomic(connection)
     if not joins(connection):
-        if not (may_join(connection) and hook_and_ask(connection.connection)):
+        if may_join(connection) and hook_and_ask(connection.connection):
+            hook(connection.connection).is_in_test_case = check_for_test_case(connection)
+        else:
             refuse_writes(connection)
         return
     if connection.vendor == "mysql" and not mysql_package(connection.connection):
@@ -119,7 +130,7 @@ def _hook(connection: BaseDatabaseWrapper, **signal: object) -> None:
             f"the driver of the database {connection.alias!r} cannot be hooked; use "
             "django.db.backends.mysql, with mysqlclient or PyMySQL"
         )
-    hook(connection.connection)
+    hook(connection.connection).is_in_test_case = check_for_test_case(connection)
     if "_commit" not in vars(connection):
         wrapper: Any = connection
         wrapper._commit = _observed(wrapper, wrapper._commit, commits=True)

@@ -20,7 +20,7 @@ from .._calls.headers import (
     new_call_id,
 )
 from .._calls.outgoing import Call, expect_response, note_lenient_call, note_retryable, note_written
-from .._context.scope import Scope, current_xid
+from .._context.scope import Scope, current_scope, current_xid
 from .._context.work import Work
 from .._coordinator.late_work import wait_for_decision, wait_for_decision_async
 from .._coordinator.process import note_client
@@ -98,11 +98,10 @@ class _GrpcCall(Call):
             return
         code = _result_now(self._call.code()) or grpc.StatusCode.UNKNOWN
         trailers = {name for name, _ in _result_now(self._call.trailing_metadata()) or ()}
-        if code is not grpc.StatusCode.OK:
-            if ROLLBACK_ONLY in trailers:
-                self.fail_as_marked(code.name)
-            elif self._strict and code not in self._allow:
-                self.fail(f"got the status {code.name}")
+        if ROLLBACK_ONLY in trailers:
+            self.fail_as_marked(code.name)
+        elif self._strict and code is not grpc.StatusCode.OK and code not in self._allow:
+            self.fail(f"got the status {code.name}")
         note_retryable(self._scope, trailers)
         self.end(committed=True)
 
@@ -150,6 +149,12 @@ class _Settings:
         note_client(strict)
         self._strict, self._allow = strict, allow
 
+    def _start(self, method: str | bytes, call_id: str | None) -> _GrpcCall | None:
+        """A request that has lost its XID only passes on the mark of a refused write."""
+        if current_xid():
+            return _GrpcCall(method, self._strict, self._allow, call_id)
+        return _GrpcCall(method, False, (), None) if current_scope().is_lost else None
+
 
 def _metadata(details: Any, strict: bool, call_id: str | None) -> list[tuple[str, Any]] | None:
     """Returns the call's metadata with the current context, or None if there is nothing to add."""
@@ -173,9 +178,8 @@ class _Interceptor(
         if metadata := _metadata(details, self._strict, call_id):
             kept = {name: getattr(details, name, None) for name in _DETAILS}
             details = SimpleNamespace(**kept, metadata=metadata)
-        if current_xid() is None:
+        if not (work := self._start(details.method, call_id)):
             return continuation(details, request)
-        work = _GrpcCall(details.method, self._strict, self._allow, call_id)
         try:
             work.follow(call := continuation(details, request))
         except BaseException as error:
@@ -195,9 +199,8 @@ class _AioInterceptor(_Settings):
         call_id = new_call_id("POST")
         if metadata := _metadata(details, self._strict, call_id):
             details = details._replace(metadata=aio.Metadata(*metadata))
-        if current_xid() is None:
+        if not (work := self._start(details.method, call_id)):
             return await continuation(details, request)
-        work = _GrpcCall(details.method, self._strict, self._allow, call_id)
         try:
             call = await continuation(details, request)
             if self._strict and isinstance(self, _AioUnaryUnary):

@@ -1,6 +1,7 @@
 """Runs gRPC calls in their callers' transactions."""
 
 import asyncio
+import functools
 import inspect
 from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager, contextmanager
@@ -9,12 +10,12 @@ from typing import Any
 import grpc
 from grpc import aio
 
-from .._calls.headers import MissingXidError, confirmation, read_headers
+from .._calls.headers import MissingXidError, confirmation, lost_marks, read_headers, refusal_marks
 from .._calls.permits import Refusal, ask_permit, ask_permit_async, is_served_further_out
 from .._calls.response import Verdict
 from .._context.scope import Resumable, Scope, inherited_scope, log
 from .._errors import InvalidXidError
-from ._status import BufferedStatus
+from ._status import BufferedStatus, error_code_of
 
 # Health checks and reflection belong to no transaction, even on a strict server.
 _INFRASTRUCTURE = ("/grpc.health.", "/grpc.reflection.")
@@ -82,10 +83,12 @@ class _Served:
 
         self._behavior, self._scope = behavior, Scope()
         self._invalid: tuple[grpc.StatusCode, str] | None = None
+        self._refusal_marks: list[tuple[str, str]] = []
         try:
             self._scope = read_headers(header, "POST", strict, local_by_default)
         except MissingXidError as error:
             self._invalid = grpc.StatusCode.FAILED_PRECONDITION, str(error)
+            self._refusal_marks = refusal_marks(error)
         except InvalidXidError as error:
             self._invalid = grpc.StatusCode.INVALID_ARGUMENT, str(error)
         self._scope.request, self._target = details.method, f"POST {details.method}"
@@ -133,6 +136,8 @@ class _Served:
     def _abortion(
         self, context: Any, refusal: Refusal | None
     ) -> tuple[grpc.StatusCode, str] | None:
+        if self._refusal_marks:
+            context.set_trailing_metadata(self._refusal_marks)
         if refusal is None:
             return self._invalid
         context.set_trailing_metadata(refusal.headers)
@@ -140,15 +145,24 @@ class _Served:
             return grpc.StatusCode.INVALID_ARGUMENT, refusal.text
         return grpc.StatusCode.ABORTED, refusal.text
 
+    def _start(self, context: Any) -> _Ending | None:
+        """Returns what decides the call's status, unless the call is an ordinary one."""
+        scope = self._scope
+        if scope.origin:
+            scope.origin.error_status = functools.partial(error_code_of, context)
+        if scope.is_lost:
+            return _LostEnding(scope, context)
+        return _Ending(scope, context) if scope.xid else None
+
     @contextmanager
     def _serving(self, context: Any) -> Iterator[Any]:
         """Gives the context for the handler, and decides the status when that is done."""
         self._scope.ends_synchronously = True
         try:
-            if self._scope.xid is None:
+            if not (ending := self._start(context)):
                 yield context
                 return
-            with (ending := _Ending(self._scope, context)):
+            with ending:
                 yield ending.status
             if abortion := ending.conclude(ending.finish()):
                 context.abort(*abortion)
@@ -163,10 +177,10 @@ class _Served:
         if abortion := self._abortion(context, await ask_permit_async(self._scope, self._target)):
             await context.abort(*abortion)
         try:
-            if self._scope.xid is None:
+            if not (ending := self._start(context)):
                 yield context
                 return
-            with (ending := _Ending(self._scope, context)):
+            with ending:
                 yield ending.status
             if abortion := ending.conclude(await ending.finish_async(wait=True)):
                 await context.abort(*abortion)
@@ -214,6 +228,20 @@ class _Ending(Verdict):
         if error:
             raise error
         return self.status.aborted_with
+
+
+class _LostEnding(_Ending):
+    """For a call whose caller has lost its XID. It only adds the mark of a refused write."""
+
+    @property
+    def marks(self) -> list[tuple[str, str]]:
+        return lost_marks(self.scope)
+
+    def finish(self) -> None:
+        pass
+
+    async def finish_async(self, wait: bool) -> None:
+        pass
 
 
 def _is_cancellation(error: BaseException | None) -> bool:

@@ -83,15 +83,24 @@ class BufferedStatus:
 
     @property
     def final_code(self) -> grpc.StatusCode:
-        code = self.code() if hasattr(self._context, "code") else self._code
-        # The context of grpc.aio may give the number.
-        known = (it for it in grpc.StatusCode if code in (it, it.value[0]))
-        return next(known, grpc.StatusCode.OK)
+        return _status_code(self.code() if hasattr(self._context, "code") else self._code)
 
     def add_trailers(self, marks: list[tuple[str, str]]) -> None:
         can_ask = hasattr(self._context, "trailing_metadata")
         own = self.trailing_metadata() if can_ask else self._trailers
         self.set_trailing_metadata((*_without_replaced(own), *marks))
+
+
+def error_code_of(context: Any) -> str | None:
+    """The error status that a handler has set so far, if its context can be asked."""
+    code = _status_code(context.code() if hasattr(context, "code") else None)
+    return None if code is grpc.StatusCode.OK else code.name
+
+
+def _status_code(code: object) -> grpc.StatusCode:
+    # The context of grpc.aio may give the number.
+    known = (it for it in grpc.StatusCode if code in (it, it.value[0]))
+    return next(known, grpc.StatusCode.OK)
 
 
 def _without_replaced(metadata: Any) -> list[tuple[str, Any]]:

@@ -9,6 +9,7 @@ from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from typing import Any
 
+from ..after_commit import running_postponed
 from ..batches import batch
 from ..connection import links
 from ..errors import mysql_package
@@ -82,6 +83,8 @@ def _hooked(base: Any, package: str) -> type:
         del arounds["begin"]
         arounds["ping"] = _pinging
     methods = {name: method(name, it) for name, it in arounds.items() if hasattr(base, name)}
+    if package not in _ASYNCHRONOUS:
+        methods["commit"] = running_postponed(methods["commit"])
     if package == "asyncmy":
         methods["cursor"] = _with_hooked_cursors(base.cursor)
     else:

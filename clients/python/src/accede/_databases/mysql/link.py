@@ -69,6 +69,10 @@ class MySqlLink(Link):
     def is_lost(self) -> bool:
         return self._is_connecting
 
+    def is_closed(self) -> bool:
+        driver = self._driver()
+        return driver is None or not self._is_connected(driver)
+
     def probe(self) -> object:
         if self._is_async:
             raise RuntimeError("this driver cannot be asked without awaiting")
@@ -128,9 +132,9 @@ class MySqlLink(Link):
             with self.stopping():
                 await self._refuse_rest(effects)
                 if _CONTROL.issuperset(effects):
-                    self.start_ending(commits=Effect.COMMIT in effects and self._has_changed_rows)
+                    self.start_ending(Effect.COMMIT in effects and self._has_changed_rows, text)
                 else:
-                    await self._start_statement(effects)
+                    await self._start_statement(effects, text)
                 return await self._followed(effects, call)
 
     async def next_result(self, call: Callable[[], Any]) -> Any:
@@ -159,13 +163,18 @@ class MySqlLink(Link):
             finally:
                 self._is_connecting = False
 
-    async def _start_statement(self, effects: list[Effect]) -> None:
+    async def _start_statement(self, effects: list[Effect], text: object) -> None:
         # Unlike on PostgreSQL, a conflict needs no ROLLBACK unless it took a BEGIN or a write.
         if self._state is State.FAILED and self._lost is None:
             self._state = State.IDLE
-        for query in self.start(_KEYWORDS.get(tuple(effects))):
-            rows = await self._send(query.text)
-            query.value = rows and rows[0][0]
+        try:
+            for query in self.start(_KEYWORDS.get(tuple(effects))):
+                rows = await self._send(query.text)
+                query.value = rows and rows[0][0]
+        finally:
+            if self.local:
+                # Only the text itself names savepoints and functions.
+                self.local.statement = None if effects == [Effect.NONE] else text
 
     async def _ask(self) -> object:
         with self._alone():

@@ -11,7 +11,7 @@ from ..._context.scope import current_scope
 from ..._coordinator.late_work import learn_decision
 from ..batches import batch
 from ..bypass import guard_for
-from ..connection import ENDING, LIBPQ_STATES, Link, Query, State, links
+from ..connection import ENDING, LIBPQ_STATES, UNKNOWN, Link, Query, State, links
 
 _STATEMENTS = ("execute", "executemany", "callproc", "copy_expert", "copy_from", "copy_to")
 _FETCHES = ("fetchone", "fetchmany", "fetchall", "scroll", "__next__")
@@ -67,6 +67,10 @@ class DbApiLink(Link):
         reported = dict(getattr(self._driver(), "parameter_statuses", ()))
         return str(reported.get(name) or reported.get(name.encode(), b"").decode())
 
+    def backend_pid(self) -> int | None:
+        key = getattr(self._driver(), "_backend_key_data", None)
+        return int.from_bytes(key[:4]) if key else None
+
     def unsupported(self, text: str) -> Exception:
         kind: type[Exception] = importlib.import_module("pg8000").NotSupportedError
         return kind({"C": "0A000", "M": text})
@@ -80,11 +84,14 @@ class DbApiLink(Link):
     def is_between_transactions(self) -> bool:
         return self._is_idle()
 
+    def has_ended_unseen(self) -> bool:
+        return not getattr(self._driver(), "_in_transaction", True)
+
     def probe(self) -> object:
         return self._value_of(self.question)
 
-    def start_ending(self, commits: bool) -> None:
-        super().start_ending(commits)
+    def start_ending(self, commits: bool, statement: object = None) -> None:
+        super().start_ending(commits, statement)
         self._has_begun = False
 
     def run(self, statement: Callable[..., Any], *args: Any, **kwargs: Any) -> Any:
@@ -94,9 +101,9 @@ class DbApiLink(Link):
             learn_decision()
         with self.stopping(), batch(self._driver()):
             if ending:
-                super().start_ending(commits=ending[1].upper() == "COMMIT")
+                super().start_ending(ending[1].upper() == "COMMIT", text)
             else:
-                self._send(self.start(text))
+                self._send(self.start(text or UNKNOWN))
             stays_open = not ending or ending[2] is not None
             self._has_begun = stays_open and not getattr(self._driver(), "autocommit", False)
             with self.guarded(text):
@@ -162,6 +169,16 @@ class _Psycopg2Link(DbApiLink):
     def parameter(self, name: str) -> str | None:
         driver = self._driver()
         return None if driver is None or driver.closed else driver.get_parameter_status(name)
+
+    def backend_pid(self) -> int | None:
+        return int(self._driver().get_backend_pid())
+
+    def is_closed(self) -> bool:
+        driver = self._driver()
+        return driver is None or bool(driver.closed)
+
+    def has_ended_unseen(self) -> bool:
+        return self.state() is State.IDLE and not self.is_closed()
 
     def unsupported(self, text: str) -> Exception:
         error: Exception = importlib.import_module("psycopg2.errors").FeatureNotSupported(text)

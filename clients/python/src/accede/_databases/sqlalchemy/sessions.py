@@ -5,7 +5,7 @@ from collections.abc import Iterable
 from typing import Any
 from weakref import WeakKeyDictionary, WeakSet, ref
 
-from sqlalchemy import Dialect, event
+from sqlalchemy import Dialect, Transaction, event
 from sqlalchemy.orm import (
     InstanceState,
     Session,
@@ -15,10 +15,10 @@ from sqlalchemy.orm import (
 )
 from sqlalchemy.orm.attributes import instance_state
 
-from ..._context.enclosing import note_local_transaction
+from ..._context.enclosing import LocalWork, note_local_transaction
 from ..._context.scope import Scope, current_scope, inherited_scope
-from ..._context.work import Work
 from ..._errors import UsageError
+from ..after_commit import running_postponed
 
 _KEY = "accede_changes"
 _UNFLUSHED = (
@@ -38,23 +38,27 @@ def watch_sessions(dialect: Dialect) -> None:
     _dialects.add(dialect)
     _listen()
     _notice_silent_rollbacks()
+    _watch_commits()
 
 
 def is_hooked(dialect: Dialect) -> bool:
     return dialect in _dialects
 
 
-class _Changes(Work):
+class _Changes(LocalWork):
     """A session's transaction, from its first change."""
 
     def __init__(self, session: Session) -> None:
-        super().__init__()
         # Weak, so that a session that is dropped still returns its connection at once.
         self._session = ref(session)
         self.commits = False
         self.flushed_under: str | None = None
         self.xids: WeakKeyDictionary[InstanceState[Any], str] = WeakKeyDictionary()
         """The global transaction in which each object was changed. It may be flushed by now."""
+        super().__init__()
+
+    def has_open_write(self) -> bool:
+        return self._session() is not None and self.problem(self.began_in) is not None
 
     def problem(self, scope: Scope) -> str | None:
         session = self._session()
@@ -126,10 +130,16 @@ def _notice_silent_rollbacks() -> None:
     block_class.__exit__ = checked_leave
 
 
+@functools.cache
+def _watch_commits() -> None:
+    for owner in (SessionTransaction, Transaction):
+        for name in ("commit", "__exit__"):
+            setattr(owner, name, running_postponed(getattr(owner, name)))
+
+
 def _note_change(session: Session, state: InstanceState[Any]) -> None:
     if _KEY not in session.info:
         session.info[_KEY] = _Changes(session)
-        note_local_transaction(session.info[_KEY], lambda it: not it.has_ended)
     changes, scope = session.info[_KEY], current_scope()
     changes.join(scope)
     if changes.xids.get(state, scope.xid) != scope.xid and not _is_unflushed(session, state):
