@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"log/slog"
+	"sync/atomic"
 	"time"
 
 	"accede/internal/hooks"
@@ -12,6 +13,9 @@ import (
 
 // AfterCommit runs hook once the transaction of ctx has committed, or at once outside a transaction.
 // A hook is lost if the process ends first, so use [Publish] for what must not be lost.
+//
+// If the goroutine has written in the only open local transaction of ctx, the hook is dropped when that or
+// its current savepoint rolls back. Outside a global transaction, it then runs at the local commit.
 //
 // Hooks run in the order of their registration, under [Local], with the values of ctx but without its
 // cancellation. Their errors and panics are logged. [Transaction] runs its hooks before it returns.
@@ -46,8 +50,17 @@ func addHook(ctx context.Context, on hooks.Decision, run func(context.Context) e
 		slog.ErrorContext(ctx, "accede: refused a hook", "error", errShadowed)
 		return errShadowed
 	}
+	var isDropped atomic.Bool
+	followsLocal := on == hooks.Commit && scope.FollowLocal(ctx, func(isCommitted bool) {
+		if !isCommitted {
+			isDropped.Store(true)
+			slog.InfoContext(ctx, "accede: dropped a commit hook, because its local transaction or savepoint rolled back")
+		} else if !s.HasXID() {
+			hook.CallAside()
+		}
+	})
 	if !s.HasXID() {
-		if on == hooks.Commit {
+		if on == hooks.Commit && !followsLocal {
 			hook.Call("")
 		}
 		return nil
@@ -55,7 +68,7 @@ func addHook(ctx context.Context, on hooks.Decision, run func(context.Context) e
 	// It runs after the decision, even if the scope has no end.
 	hook.Context = scope.StepOut(hook.Context, scope.Local, s.Enclosing)
 	attempt := scope.AttemptOf(ctx)
-	hook.IsVoid = func() bool { return on == hooks.Commit && attempt.HasFailedIn(s) }
+	hook.IsVoid = func() bool { return on == hooks.Commit && (isDropped.Load() || attempt.HasFailedIn(s)) }
 	err := s.Hooks.Add(hook)
 	if err != nil {
 		s.RollBackOnly(err.Error())

@@ -8,6 +8,7 @@ import (
 	"net/http"
 	"runtime/debug"
 	"strings"
+	"sync"
 
 	"accede/internal/process"
 	"accede/internal/scope"
@@ -16,8 +17,8 @@ import (
 // Middleware runs each request in the transaction that its headers name, if it also has the [ProofHeader].
 //
 // A request without an XID writes as under [Local], and so do the goroutines that outlive it. While a [Transaction]
-// runs, the request's own context counts as one that has lost the XID. So does that of a request from a strict
-// client which may have lost its own.
+// runs, the request's own context counts as one that has lost the XID. So does that of a request whose caller
+// says that it has not sent its own. If a write of that request is refused, the response gets the [RollBackOnlyHeader].
 type Middleware struct {
 	// Strict refuses a request without an XID, unless its method is GET, HEAD, OPTIONS or TRACE. In a
 	// process with [Actions], one with a callback's webhook-id passes unverified, in no transaction.
@@ -42,12 +43,13 @@ func StrictHandler(next http.Handler) http.Handler { return Middleware{Strict: t
 //
 // A request that may write and has a [CallHeader] runs only if the coordinator confirms that no earlier
 // attempt of that call can have written. Otherwise the response is 424. The handler sees another id in that
-// header, so that it can pass the request on.
+// header, so that it can pass the request on. Any other request needs that confirmation once it has written.
 //
 // Under an XID, it holds the response until next has returned. It replaces a success by 424 if work is
 // still pending, a write was lost after the response was written, the transaction is rollback-only,
 // or next panics. The 424 of a request that is rollback-only keeps the handler's body. An error response
-// is kept, and gets the [RollBackOnlyHeader].
+// is kept, and gets the [RollBackOnlyHeader]. A success that a recovery writes after a write becomes 424 too,
+// and so does a 301, 302 or 303 to a request that may write, but has not.
 //
 // After a write, an error status or a panic rolls the transaction back before the response leaves. It becomes
 // 424 unless the coordinator confirms that. [SafeToRepeat] exempts a request.
@@ -55,21 +57,28 @@ func StrictHandler(next http.Handler) http.Handler { return Middleware{Strict: t
 // A body over 1 MiB, an event stream and a hijacked connection are released early.
 // Later writes to the database are then refused, and a failure aborts the connection.
 func (m Middleware) Handler(next http.Handler) http.Handler {
+	ginObserver.Observe(next)
+	var again sync.Once
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		// For the routes that were added after this middleware.
+		again.Do(func() { ginObserver.Observe(next) })
 		s, isNew, err := m.scopeFor(r.Context(), r.Header, isSafe(r.Method))
 		if errors.As(err, new(*IncompleteError)) {
 			http.Error(w, err.Error(), http.StatusFailedDependency)
 			return
 		} else if err != nil {
+			if hasLostXID(r.Header) {
+				w.Header().Set(RollBackOnlyHeader, "1")
+			}
 			http.Error(w, err.Error(), http.StatusBadRequest)
 			return
 		}
 		ctx := scope.With(scope.WithLocals(r.Context()), s)
 		if isNew {
-			defer startServing(s, r.Header, isSafe(r.Method))()
+			defer startServing(s, isSafe(r.Method))()
 		}
 		if !isNew || !s.HasXID() {
-			next.ServeHTTP(w, r.WithContext(ctx))
+			serveObserved(next, w, r.WithContext(ctx))
 			return
 		}
 		defer s.Hooks.Watch()
@@ -91,7 +100,7 @@ func (m Middleware) Handler(next http.Handler) http.Handler {
 		if err := s.PoolUser.Reserve(ctx); err != nil {
 			http.Error(held, err.Error(), http.StatusServiceUnavailable)
 		} else {
-			next.ServeHTTP(held, withOnwardCallID(r.WithContext(ctx), s))
+			serveObserved(next, held, withOnwardCallID(r.WithContext(ctx), s))
 		}
 		returned = true
 	})
@@ -123,7 +132,7 @@ func (m Middleware) Serve(ctx context.Context, headers http.Header, handle func(
 		return err
 	}
 	if isNew {
-		defer startServing(s, headers, false)()
+		defer startServing(s, false)()
 	}
 	if !isNew || !s.HasXID() {
 		return handle(scope.With(ctx, s))
@@ -171,10 +180,10 @@ func (m Middleware) Serve(ctx context.Context, headers http.Header, handle func(
 }
 
 // startServing records that the handler of a new scope runs, until the result is called.
-func startServing(s *scope.Scope, headers http.Header, isSafe bool) (end func()) {
+func startServing(s *scope.Scope, isSafe bool) (end func()) {
 	process.NoteRequest()
 	endLost := func() {}
-	if !s.HasXID() && !isSafe && hasLostXID(headers) {
+	if s.HasLostXID() && !isSafe {
 		// Code without a context may be working for this request.
 		endLost = process.StartLostRequest()
 	}
@@ -205,7 +214,7 @@ func (m Middleware) scopeFor(ctx context.Context, headers http.Header, isSafe bo
 	case xid == 0 && isLocal && !hasLostXID(headers):
 		return &scope.Scope{Kind: scope.LocalByDefault, IsSafe: isSafe && !outer.Is(scope.Local)}, true, nil
 	case xid == 0:
-		return &scope.Scope{Kind: scope.Unmarked}, true, nil
+		return &scope.Scope{Kind: scope.Unmarked, IsLost: hasLostXID(headers)}, true, nil
 	case outer.MustBeJoined() && outer.Kind == scope.Request && XID(outer.XID) == xid:
 		return outer, false, nil
 	}

@@ -13,9 +13,14 @@ import (
 	"time"
 
 	"accede/internal/scope"
+	"accede/internal/stack"
 )
 
-const maxHeldBytes = 1 << 20
+const (
+	maxHeldBytes = 1 << 20
+
+	panickedLate = "the handler panicked after it had written its response"
+)
 
 // heldResponse keeps a response from the caller, who may commit as soon as it sees a success.
 type heldResponse struct {
@@ -30,6 +35,8 @@ type heldResponse struct {
 	body   []byte
 	// isBroken is set if the handler has failed after it began its response, so that the body may be incomplete.
 	isBroken bool
+	// isFromRecovery is set if the status was written by a function that handles a panic.
+	isFromRecovery bool
 
 	released bool
 	unsent   int64    // after the release: what is left of a declared Content-Length, or zero
@@ -72,6 +79,9 @@ func (h *heldResponse) WriteHeader(status int) {
 		}
 	default:
 		h.status, h.header = status, h.Header().Clone()
+		if status < http.StatusMultipleChoices && (h.scope.HasWritten() || h.scope.HasPanicked.Load()) {
+			h.isFromRecovery = stack.Contains("runtime.gopanic")
+		}
 		h.scope.NotePassedOn(h.header.Values)
 		// Again, because a handler that forwards the request adds the headers of the next service.
 		h.scope.Confirm(h.header.Set)
@@ -180,7 +190,10 @@ func (h *heldResponse) release(streaming bool) {
 func (h *heldResponse) judge(header http.Header, streaming bool) bool {
 	var mustReplace bool
 	var verdict error
-	if h.status < http.StatusBadRequest {
+	if failure, isHidden := h.hiddenFailure(); isHidden {
+		_, verdict = concludeFailure(h.scope, failure, streaming)
+		mustReplace = true
+	} else if h.status < http.StatusBadRequest {
 		verdict = concludeSuccess(h.scope, streaming)
 		mustReplace = verdict != nil
 	} else {
@@ -192,6 +205,29 @@ func (h *heldResponse) judge(header http.Header, streaming bool) bool {
 		h.refuse(verdict, !streaming && h.bodyMayExplain())
 	}
 	return !mustReplace
+}
+
+// hiddenFailure finds a failure behind a status that the caller would take for a success, and keeps the transaction from committing.
+func (h *heldResponse) hiddenFailure() (failure scope.Failure, isHidden bool) {
+	s := h.scope
+	switch {
+	case h.isFromRecovery:
+		if !s.HasWritten() || s.MayBeRepeated() {
+			return failure, false
+		}
+		s.RollBackOnly("a recovery answered a panic with a success; respond with an error status")
+		return panicFailure, true
+	case s.HasPanicked.Load() && h.status < http.StatusMultipleChoices:
+		h.isBroken = true
+		s.Lose(nil, "the handler panicked, and Gin's recovery left the response a success")
+		return panicFailure, true
+	// A response that is passed on may tell of another service's write.
+	case isRedirectToGet(h.status) && !isSafe(h.request.Method) && !s.HasWritten() && h.header.Get(scope.WrittenHeader) != "1":
+		h.isBroken = true
+		s.Lose(nil, s.Name+" "+redirectedTooEarly)
+		return scope.Failure{How: respondedWith(h.status)}, true
+	}
+	return failure, false
 }
 
 // bodyMayExplain reports whether the handler could know of the failure. After work that was lost or
@@ -251,7 +287,7 @@ func (h *heldResponse) end(returned bool) {
 		h.isBroken = true
 		h.before.Set("Connection", "close")
 		if h.status != 0 || h.released {
-			h.scope.Lose(nil, "the handler panicked after it had written its response")
+			h.scope.Lose(nil, panickedLate)
 		}
 		if h.status < http.StatusBadRequest && !h.released {
 			h.released = true
@@ -270,6 +306,9 @@ func (h *heldResponse) end(returned bool) {
 	}
 	if h.refusal != nil {
 		return
+	}
+	if h.scope.HasPanicked.Load() && h.status < http.StatusBadRequest {
+		h.scope.Lose(nil, panickedLate)
 	}
 	if err := concludeSuccess(h.scope, false); err != nil && !h.isMarked {
 		h.abort(err, returned)

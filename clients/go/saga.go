@@ -39,7 +39,7 @@ func (c *Client) RunSaga(ctx context.Context, name string, steps []Step, opts ..
 		return nil, &BeginError{name, err}
 	}
 	plan, err := planSaga(steps, chosen)
-	if err := cmp.Or(err, scope.CheckEnclosing(ctx, scope.Now())); err != nil {
+	if err := cmp.Or(err, scope.CheckEnclosing(ctx, scope.Now()), scope.CheckOlderWrites(ctx, scope.Now())); err != nil {
 		return nil, &ActionError{name, err}
 	}
 	s, err := c.begin(ctx, name, chosen.timeout)

@@ -90,7 +90,9 @@ func Transaction(ctx context.Context, name string, work func(context.Context) er
 // an [*OutcomeUnknownError].
 //
 // It also rolls back after [RollBackOnly], or if work leaves something pending: a local transaction
-// that has written or failed, a statement, an inner Transaction, or a call of a strict client.
+// that has written or failed, a statement, an inner Transaction, or a call of a strict client. After a write, it
+// does so too if work has responded with an error status, or if an older local transaction of the request or job
+// has written and is still open, unless there is a key.
 //
 // If ctx already belongs to a running transaction, work joins it, and whoever began that transaction
 // ends it. A failure of work then makes it rollback-only. So it is in a handler whose streaming response
@@ -121,6 +123,7 @@ func (c *Client) run(ctx context.Context, name string, work func(context.Context
 	}
 	s.Enclosing = scope.From(ctx).Transaction()
 	defer s.PoolUser.Close()
+	work = refusingErrorStatus(work)
 	var result []byte
 	if key != nil {
 		if isFresh, err := key.claim(scope.With(ctx, s), c); !isFresh {
@@ -171,7 +174,13 @@ func (c *Client) run(ctx context.Context, name string, work func(context.Context
 	}
 	// In AT mode, the coordinator learns of a branch at its local commit. It would commit without a pending one.
 	s.Finish()
-	if reason = s.Objection(false); reason != "" {
+	// A key lets the caller repeat the request after an older local transaction has failed.
+	if reason = s.Objection(false); reason == "" && key == nil && s.HasWritten() {
+		if err := scope.CheckOlderWrites(ctx, s.Began); err != nil {
+			reason = err.Error()
+		}
+	}
+	if reason != "" {
 		objection = &RolledBackError{XID: XID(s.XID), Reason: "REQUESTED", Detail: reason}
 		return objection
 	}
@@ -186,6 +195,7 @@ func (c *Client) run(ctx context.Context, name string, work func(context.Context
 	return err
 }
 
+// runIn is looked for by name on the stack; see [observedResponse.noteStatus].
 func runIn(ctx context.Context, s *scope.Scope, work func(context.Context) error) error {
 	if outer := scope.From(ctx); outer.Is(scope.LocalByDefault) || outer.Is(scope.Job) {
 		outer.Shadows.Add(1)

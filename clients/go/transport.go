@@ -64,22 +64,19 @@ func (t transport) RoundTrip(r *http.Request) (*http.Response, error) {
 
 func (t transport) send(r *http.Request) (response *http.Response, callID string, err error) {
 	s := scope.From(r.Context())
-	if !isSafe(methodOf(r)) {
-		var sent func()
-		callID, sent = s.IdentifyCall(r.Header.Values(CallHeader))
-		defer sent()
-	}
+	callID, sent := s.IdentifyCall(r.Header.Values(CallHeader))
+	defer sent()
 	if decidesHeaders(s) {
 		r = clone(r)
 		SetHeaders(r.Context(), r.Header)
 	}
 	if !s.HasXID() {
-		response, err = t.base.RoundTrip(r)
+		if response, err = t.base.RoundTrip(r); err == nil && response.Header.Get(RollBackOnlyHeader) != "" {
+			s.NoteRefusal()
+		}
 		return response, "", err
 	}
-	if callID != "" {
-		r.Header.Set(CallHeader, callID)
-	}
+	r.Header.Set(CallHeader, callID)
 	answered := s.NoteCall(!isSafe(methodOf(r)))
 	if response, err = t.base.RoundTrip(r); err == nil {
 		answered(response.Header.Values)
@@ -170,12 +167,23 @@ func (t strictTransport) RoundTrip(r *http.Request) (*http.Response, error) {
 				}
 				return nil, err
 			}
+			// Middleware outside Accede's may have made this redirect.
+			if isRedirectToGet(status) && response.Header.Get(scope.WrittenHeader) == "0" {
+				call.Fail(redirectedTooEarly)
+			}
 		}
 		if isAcceptable && status != http.StatusSwitchingProtocols && response.Body != nil && response.Body != http.NoBody {
 			watchBody(s, call, r, response)
 		}
 	}
 	return response, err
+}
+
+const redirectedTooEarly = "was redirected before it did anything, as to a login page; " +
+	"authenticate the call, use the final URL, or respond with 2xx"
+
+func isRedirectToGet(status int) bool {
+	return status == http.StatusMovedPermanently || status == http.StatusFound || status == http.StatusSeeOther
 }
 
 // isSuccess includes the redirects after which a client does not send its request again.

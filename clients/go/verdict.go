@@ -17,7 +17,7 @@ var panicFailure = scope.Failure{How: "panicked", IsFault: true}
 
 // concludeSuccess finishes the scope of a request, and returns an error unless it may report success.
 func concludeSuccess(s *scope.Scope, streaming bool) error {
-	s.Finish()
+	finishRequest(s)
 	return incomplete(s, s.Objection(streaming))
 }
 
@@ -25,7 +25,7 @@ func concludeSuccess(s *scope.Scope, streaming bool) error {
 // roll back. A retrying transport would hide that from the caller, so after a write it tells the coordinator.
 // If that does not confirm the rollback, the response must be replaced by one that nobody retries.
 func concludeFailure(s *scope.Scope, failure scope.Failure, streaming bool) (mustReplace bool, err error) {
-	s.Finish()
+	finishRequest(s)
 	// Pending work comes first, because it can still become a write.
 	pending := s.Pending(streaming)
 	objection := cmp.Or(s.RollBackReason(), pending)
@@ -47,6 +47,13 @@ func concludeFailure(s *scope.Scope, failure scope.Failure, streaming bool) (mus
 		return true, incomplete(s, reason)
 	}
 	return false, incomplete(s, reason)
+}
+
+func finishRequest(s *scope.Scope) {
+	s.Finish()
+	if s.Permit != nil {
+		s.Permit.Await()
+	}
 }
 
 func incomplete(s *scope.Scope, reason string) error {

@@ -88,7 +88,12 @@ func (c Client) start(ctx context.Context, method string) (context.Context, ende
 	}
 	s := scope.From(ctx)
 	if !s.HasXID() {
-		return c.withMetadata(ctx), func(error, metadata.MD, metadata.MD) error { return nil }, nil
+		return c.withMetadata(ctx), func(_ error, _, trailer metadata.MD) error {
+			if len(trailer.Get(accede.RollBackOnlyHeader)) > 0 {
+				s.NoteRefusal()
+			}
+			return nil
+		}, nil
 	}
 	name := "the gRPC call " + method
 	call := s.LenientCall(name)
@@ -136,7 +141,7 @@ func (c Client) withMetadata(ctx context.Context) context.Context {
 		outgoing = metadata.MD{}
 	}
 	accede.SetHeaders(ctx, http.Header(outgoing))
-	if !c.Lenient && scope.From(ctx).MayHaveLostXID() {
+	if s := scope.From(ctx); s.HasLostXID() || (!c.Lenient && s.MayHaveLostXID()) {
 		outgoing.Set(scope.LostHeader, scope.LostValue)
 	}
 	lowercase := make(metadata.MD, len(outgoing))

@@ -104,7 +104,7 @@ func (s Server) serve(ctx context.Context, method string, handle func(context.Co
 			})
 			isRollBackOnly = isRollBackOnly && !(hasPanicked && joined.MayBeRepeated())
 		}
-		if isRollBackOnly {
+		if isRollBackOnly || joined.IsRefused() {
 			_ = grpc.SetTrailer(ctx, metadata.Pairs(accede.RollBackOnlyHeader, "1"))
 		}
 	}()
@@ -127,6 +127,7 @@ func (s Server) serve(ctx context.Context, method string, handle func(context.Co
 	case err == nil || errors.As(err, new(scope.Failure)):
 		return failure
 	case errors.As(err, new(*accede.HeaderError)):
+		isRollBackOnly = len(incoming.Get(scope.LostHeader)) > 0
 		return status.Error(codes.InvalidArgument, err.Error())
 	}
 	return status.Error(codes.Aborted, err.Error())

@@ -71,6 +71,8 @@ func (w wire) Status() session.Status {
 	return session.Idle
 }
 
+func (w wire) IsBroken() bool { return w.PgConn.IsClosed() }
+
 // IsClosed uses a channel, because the connection's own method is not safe for another goroutine.
 func (w wire) IsClosed() bool {
 	select {

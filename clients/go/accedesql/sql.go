@@ -136,6 +136,10 @@ func (c connector) Connect(ctx context.Context) (driver.Conn, error) {
 }
 
 func sessionOf(ctx context.Context, raw *sqlconn.Raw) (*session.Session, error) {
+	// First, because a pooler can make the questions below fail with a misleading error.
+	if err := session.CheckPooler(raw); err != nil {
+		return nil, err
+	}
 	// The connection may be hooked already, as in a pool of accedepgx. Two sessions would each
 	// believe that they know the proxy's XID, so the first statement looks for an existing one.
 	var adopted *session.Session

@@ -33,7 +33,7 @@ var callID = regexp.MustCompile("^[0-9a-f]{16}$")
 
 func leaveHook(ctx context.Context) error { return accede.AfterCommit(ctx, nothing) }
 
-func TestEachCallThatMayWriteGetsANewID(t *testing.T) {
+func TestEachCallGetsANewID(t *testing.T) {
 	address := startServer(t, accede.Handler(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		io.WriteString(w, strings.Join(r.Header.Values(accede.CallHeader), ","))
 	})))
@@ -53,7 +53,7 @@ func TestEachCallThatMayWriteGetsANewID(t *testing.T) {
 			first, second := send(ctx, "POST"), send(ctx, "POST")
 			equal(t, callID.MatchString(first) && callID.MatchString(second) && first != second, true)
 			equal(t, send(accede.Local(ctx), "POST"), "")
-			equal(t, send(ctx, "GET"), "")
+			equal(t, callID.MatchString(send(ctx, "GET")), true)
 			return nil
 		})())
 	}
@@ -267,6 +267,10 @@ func TestRequestThatIsPassedOnRunsOnceInEachService(t *testing.T) {
 		leaveHook(r.Context())
 	})))
 	first := accede.Handler(httputil.NewSingleHostReverseProxy(must(url.Parse(last))))
+	check(t, inTransaction(t, func(ctx context.Context) error {
+		return must(strictClient.Do(must(http.NewRequestWithContext(ctx, "GET", startServer(t, first), nil)))).Body.Close()
+	})())
+	equal(t, runs.Swap(0), 1)
 	rollBack(t, func(ctx context.Context) error {
 		request := must(http.NewRequest("POST", startServer(t, first), nil))
 		accede.SetHeaders(ctx, request.Header)

@@ -148,7 +148,10 @@ func TestReplacementHasTheReasonUnlessTheBodyIsComplete(t *testing.T) {
 func TestRequestWithoutAnXIDIsNotHeld(t *testing.T) {
 	recorder := httptest.NewRecorder()
 	accede.Middleware{}.Handler(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
-		equal(t, w, http.ResponseWriter(recorder))
+		io.WriteString(w, "sent")
+		w.(http.Flusher).Flush()
+		equal(t, recorder.Body.String(), "sent")
+		equal(t, recorder.Flushed, true)
 	})).ServeHTTP(recorder, httptest.NewRequest("POST", "/", nil))
 }
 
@@ -261,13 +264,8 @@ func TestFrameworksCannotReportAFalseSuccess(t *testing.T) {
 	for _, handler := range frameworks(func(ctx context.Context) { accede.RollBackOnly(ctx, "asked") }) {
 		equal(t, replaced(t, handler, "").text, "done")
 	}
-	for name, handler := range frameworks(func(context.Context) { panic(http.ErrAbortHandler) }) {
-		if name == "gin" {
-			// Its recovery is inside the middleware, which sees only the call of RollBackOnly.
-			replaced(t, handler, "done")
-		} else {
-			replaced(t, handler, "panicked")
-		}
+	for _, handler := range frameworks(func(context.Context) { panic(http.ErrAbortHandler) }) {
+		replaced(t, handler, "panicked")
 	}
 }
 
@@ -277,15 +275,6 @@ func newGin() *gin.Engine {
 	gin.DefaultWriter, gin.DefaultErrorWriter = io.Discard, io.Discard
 	engine := gin.Default()
 	engine.ContextWithFallback = true
-	engine.Use(func(c *gin.Context) {
-		defer func() {
-			if cause := recover(); cause != nil {
-				accede.RollBackOnly(c, "the handler panicked")
-				panic(cause)
-			}
-		}()
-		c.Next()
-	})
 	return engine
 }
 

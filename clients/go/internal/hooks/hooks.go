@@ -94,6 +94,22 @@ func (l *List) update(change func()) {
 	}
 }
 
+// CallAside runs the hook of a local commit, whose connection is not free yet. The hook may need that
+// connection, so the commit waits for it only briefly.
+func (h Hook) CallAside() {
+	waiting.Add(1)
+	done := make(chan struct{})
+	go func() {
+		defer close(done)
+		defer waiting.Add(-1)
+		h.Call("")
+	}()
+	select {
+	case <-done:
+	case <-time.After(time.Second):
+	}
+}
+
 // AreWaiting reports whether any hook of the process has yet to run or to finish.
 func AreWaiting() bool { return waiting.Load() > 0 }
 

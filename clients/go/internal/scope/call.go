@@ -9,18 +9,19 @@ import (
 	"strings"
 )
 
-// A strict client sends this header if its context may have lost an XID, so that the callee does not take
-// the call for an ordinary request.
-const (
-	LostHeader = "x-accede-context"
-	LostValue  = "none"
-)
-
 // JoinedHeader is how a response confirms the XID.
 const JoinedHeader = "x-accede-joined"
 
 // CallHeader has the id that the repeats of a call share.
 const CallHeader = "x-accede-call"
+
+// Permit is the coordinator's confirmation that a request does not repeat an earlier one.
+type Permit interface {
+	// Ask returns at once. It is called at each write.
+	Ask()
+	// Await comes before the verdict on a finished scope, which a refusal makes fail.
+	Await()
+}
 
 // Confirm sets the response headers by which the caller knows that a request has joined.
 func (s *Scope) Confirm(set func(name, value string)) {
@@ -44,7 +45,7 @@ func (s *Scope) NotePassedOn(values func(header string) []string) {
 	}
 }
 
-// IdentifyCall returns the id for a call that may write, or "" without an XID. given are the call's
+// IdentifyCall returns the id for a call, or "" without an XID. given are the call's
 // values of [CallHeader]. They are stale, unless another hook around this one has set them and awaits their echo.
 func (s *Scope) IdentifyCall(given []string) (id string, sent func()) {
 	if !s.HasXID() {

@@ -45,6 +45,7 @@ type Scope struct {
 	XID      uint64
 	Name     string // of a request, without secrets
 	CallID   string // of a request, or empty
+	Permit   Permit // nil unless the request runs without one until it writes
 	Began    Tick
 	Deadline time.Time // zero if unknown
 	Hooks    *hooks.List
@@ -53,6 +54,7 @@ type Scope struct {
 
 	Enclosing *Scope // the transaction that its code has stepped out of, or nil
 	IsSafe    bool   // whether a request of the kind LocalByDefault has a method such as GET
+	IsLost    bool   // see HasLostXID
 
 	// Closed when the server has finished with the request. It is nil unless that is the server of net/http.
 	Responded <-chan struct{}
@@ -62,9 +64,11 @@ type Scope struct {
 	IsServing atomic.Bool
 	// Whether the handler of a request has declared its writes idempotent.
 	IsSafeToRepeat atomic.Bool
+	// Whether the handler of a request has panicked beneath a recovery of Gin.
+	HasPanicked atomic.Bool
 	// Whether an action, a saga or a service that may write has been called in it.
 	HasActed atomic.Bool
-	// Whether no local transaction has committed since one met a conflict.
+	// Whether no local transaction has committed since one met a conflict, or a write found its connection broken.
 	HasConflict atomic.Bool
 	// Whether it or a service that it called has met a conflict, and it has not got past that. Unlike HasConflict,
 	// this is no reason for a rollback, so it outlasts an error handler's reads.
@@ -74,6 +78,7 @@ type Scope struct {
 
 	successor atomic.Pointer[Scope] // replaces it once its late work has learned of the commit
 	hasWarned atomic.Bool
+	isRefused atomic.Bool
 
 	mu       sync.Mutex
 	finished bool
@@ -121,6 +126,9 @@ func PoolUserOf(ctx context.Context) *gate.User {
 
 // With returns a context in the given scope.
 func With(ctx context.Context, s *Scope) context.Context {
+	if LocalsOf(ctx) == nil {
+		ctx = context.WithValue(ctx, localsKey{}, new(Locals))
+	}
 	return context.WithValue(ctx, key{}, s)
 }
 

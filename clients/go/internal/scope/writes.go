@@ -13,9 +13,16 @@ func (s *Scope) NoteProgress() {
 	}
 }
 
-// NoteWrite records an effect that a repeat of the request would add to. Call the result if it has not happened after all.
+// NoteWrite records an effect that a repeat of the request would add to.
+func (s *Scope) NoteWrite() {
+	if s.PresumeWrite() != nil && s.Permit != nil {
+		s.Permit.Ask()
+	}
+}
+
+// PresumeWrite records what may become such an effect. Call the result if it has not happened after all.
 // Without an XID, the result is nil.
-func (s *Scope) NoteWrite() (retract func()) {
+func (s *Scope) PresumeWrite() (retract func()) {
 	if !s.HasXID() {
 		return nil
 	}
@@ -52,7 +59,7 @@ func (s *Scope) Report(isError bool, set func(name, value string)) {
 func (s *Scope) NoteCall(mayWrite bool) (answered func(values func(name string) []string)) {
 	retract := func() {}
 	if mayWrite {
-		retract = s.NoteWrite()
+		retract = s.PresumeWrite()
 		s.NoteProgress()
 	}
 	return func(values func(name string) []string) {
@@ -70,8 +77,8 @@ func (s *Scope) NoteCall(mayWrite bool) (answered func(values func(name string) 
 // checkConflict says why the scope must not end with a success after a conflict, or returns "".
 func (s *Scope) checkConflict() string {
 	if s.HasConflict.Load() {
-		return "a local transaction met a serialization failure or a deadlock, and was not repeated; " +
-			"put it inside Retry, or return its error"
+		return "a local transaction met a serialization failure, a deadlock or a broken connection, and was not repeated; " +
+			"return its error, or after a conflict use Retry"
 	}
 	return ""
 }

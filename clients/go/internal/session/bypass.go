@@ -2,6 +2,7 @@ package session
 
 import (
 	"context"
+	"strconv"
 )
 
 // The kinds of server that a connection can reach without the proxy.
@@ -18,6 +19,15 @@ const (
 
 var errBypass = refusal{Refused, "this connection bypasses accede proxy, so its writes would survive a global rollback; " +
 	"connect to the proxy or upgrade the proxy, pass a context from accede.Local, or make the connection read-only if it only reads"}
+
+// CheckPooler refuses a pooler in front of the proxy, which passes the proxy's parameters on, but makes up a cancel key.
+func CheckPooler(conn Conn) error {
+	if pid, _ := conn.Parameter("accede.pid"); pid == "" || pid == strconv.FormatUint(uint64(conn.PID()), 10) {
+		return nil
+	}
+	return refusal{Refused, "this connection reaches accede proxy through a pooler, whose clients would inherit each " +
+		"other's XIDs; connect the service to the proxy, and put the pooler behind it with --behind-pooler"}
+}
 
 // FindProxy asks a new connection whether it has reached the proxy, unless the driver has shown the announcement.
 func (s *Session) FindProxy(ctx context.Context, isMySQL bool) error {

@@ -30,6 +30,10 @@ type Conn interface {
 	Parameter(name string) (value string, isShown bool)
 	// Status is only called by the goroutine that has just used the connection.
 	Status() Status
+	// IsBroken reports whether the driver has given the connection up. It is called like Status.
+	IsBroken() bool
+	// PID returns the process id in the connection's cancel key, if the driver shows parameters.
+	PID() uint32
 	// IsClosed may be called by any goroutine.
 	IsClosed() bool
 }
@@ -43,6 +47,7 @@ type Session struct {
 	conn          Conn
 	isMySQL       bool
 	isDirect      bool          // whether it bypasses the proxy
+	unusable      error         // see CheckPooler
 	hasOwnDefault bool          // see NoteLogin
 	chore         chan struct{} // a lock that can be awaited with a timeout; taken before mu
 
@@ -77,6 +82,8 @@ const unsure = "?"
 
 // transaction is an open local transaction.
 type transaction struct {
+	history
+	session *Session
 	began   scope.Tick
 	attempt *scope.Attempt
 	locals  *scope.Locals
@@ -85,6 +92,7 @@ type transaction struct {
 	// Whether it has a statement that the application may count on. This replaces the database's
 	// answer once it has failed.
 	hasWork      bool
+	isOrdinary   bool // whether it began in a request without an XID or in a job, and not under Local
 	isDiscarded  bool
 	wroteOutside bool
 	deadlock     error // see Failure
@@ -97,7 +105,10 @@ func New(conn Conn) *Session {
 	if !isShown {
 		reads = unsure
 	}
-	return &Session{conn: conn, isDirect: proxy != "on", proxyReads: reads, toldReads: wait, chore: make(chan struct{}, 1)}
+	return &Session{
+		conn: conn, isDirect: proxy != "on", unusable: CheckPooler(conn),
+		proxyReads: reads, toldReads: wait, chore: make(chan struct{}, 1),
+	}
 }
 
 // Bind tells the proxy the scope of ctx now, and keeps that scope for statements that have none.
@@ -198,6 +209,7 @@ func (s *Session) mayBeInTransaction() bool {
 
 func (s *Session) forgetTransaction() {
 	if s.tx != nil {
+		s.tx.undoSince(0)
 		s.tx.locals.Remove(s.tx.began)
 		s.tx = nil
 	}
@@ -281,6 +293,9 @@ func (s *Session) enter(ctx context.Context, target *scope.Scope) error {
 }
 
 func (s *Session) tell(ctx context.Context, target *scope.Scope, setting string) error {
+	if s.unusable != nil {
+		return s.unusable
+	}
 	if err := s.mark(ctx, setting); err != nil {
 		return &TellError{err}
 	}

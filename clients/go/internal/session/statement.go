@@ -6,6 +6,7 @@ import (
 	"database/sql/driver"
 	"errors"
 	"slices"
+	"strings"
 
 	"accede/internal/scope"
 )
@@ -13,6 +14,7 @@ import (
 // Statement is one use of the connection. A nil *Statement is a use that an outer hook has started.
 type Statement struct {
 	session     *Session
+	text        string
 	parts       []kind // of each statement in its text
 	kind        kind   // of the only part, or else other
 	isPreparing bool
@@ -47,7 +49,10 @@ func (s *Session) start(ctx context.Context, text string, isPreparing bool) (con
 	if err := s.awaitDecision(ctx); err != nil {
 		return ctx, nil, err
 	}
-	st := &Statement{session: s, isPreparing: isPreparing, began: scope.Now(), attempt: scope.AttemptOf(ctx), locals: scope.LocalsOf(ctx)}
+	st := &Statement{
+		session: s, text: text, isPreparing: isPreparing,
+		began: scope.Now(), attempt: scope.AttemptOf(ctx), locals: scope.LocalsOf(ctx),
+	}
 	if s.tx != nil {
 		st.began, st.attempt = s.tx.began, cmp.Or(st.attempt, s.tx.attempt)
 	}
@@ -65,7 +70,8 @@ func (s *Session) start(ctx context.Context, text string, isPreparing bool) (con
 		if SQLState(err) != "" {
 			st.lose(err)
 		}
-		st.warnIfRefused(err)
+		st.followBreak(err, false)
+		st.noteRefusal(err)
 		return ctx, nil, err
 	}
 	if st.kind == rollBack && !isPreparing {
@@ -134,6 +140,13 @@ func (st *Statement) End(err error) error {
 		return err
 	}
 	s := st.session
+	var committed []follower
+	// After the unlock, because a hook may use the connection.
+	defer func() {
+		for _, f := range committed {
+			f.ended(true)
+		}
+	}()
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	at := slices.Index(s.running, st)
@@ -149,6 +162,7 @@ func (st *Statement) End(err error) error {
 		st.isPreparing = true
 		st.record(nil)
 	} else {
+		committed = st.addToHistory(err)
 		st.record(err)
 	}
 	return err
@@ -162,7 +176,8 @@ func (st *Statement) record(err error) {
 	if s.mayLoseMark && slices.ContainsFunc(st.parts, kind.controlsTransaction) {
 		s.marked = unsure
 	}
-	st.warnIfRefused(err)
+	st.followBreak(err, !st.isPreparing)
+	st.noteRefusal(err)
 	s.readAnnouncement()
 	if !st.isPreparing {
 		st.follow(err)
@@ -188,8 +203,9 @@ func (st *Statement) endInTransaction(err error) {
 		s.status = Failed
 	}
 	if s.tx == nil {
-		s.tx = &transaction{began: st.began, attempt: st.attempt, locals: st.locals, base: st.scope}
-		st.locals.Add(st.began)
+		s.tx = &transaction{session: s, began: st.began, attempt: st.attempt, locals: st.locals, base: st.scope}
+		s.tx.isOrdinary = st.scope.Is(scope.LocalByDefault) || st.scope.Is(scope.Job) || st.scope.Is(scope.Unmarked)
+		st.locals.Add(st.began, s.tx)
 		s.tx.serve(st.scope)
 		s.tx.hasWork = st.kind != begin
 		return
@@ -205,9 +221,17 @@ func (st *Statement) endInTransaction(err error) {
 	}
 }
 
-func (st *Statement) warnIfRefused(err error) {
-	if state := SQLState(err); state == Refused || state == readOnlyTransaction || errors.Is(err, scope.ErrFinished) {
+func (st *Statement) noteRefusal(err error) {
+	state := SQLState(err)
+	if state == Refused || state == readOnlyTransaction || errors.Is(err, scope.ErrFinished) {
 		st.scope.WarnOfRefusal("to write")
+	}
+	if state == Refused && strings.Contains(err.Error(), unmarkedWrite) {
+		st.scope.NoteRefusal()
+		// A commit without an XID has no scope of its own.
+		if tx := st.session.tx; tx != nil {
+			tx.base.NoteRefusal()
+		}
 	}
 }
 

@@ -9,6 +9,9 @@ import (
 	"accede/internal/scope"
 )
 
+// Only these words tell the proxy's refusal of an unmarked write from its other refusals.
+const unmarkedWrite = "has no XID"
+
 var ownDefault = regexp.MustCompile(`accede\.xid(=|%3[dD])'?(required|local)|~local[:@]`)
 
 // NoteLogin takes the settings with which the connection was opened, in any syntax. They may say what becomes of

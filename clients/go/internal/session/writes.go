@@ -20,7 +20,7 @@ func (st *Statement) follow(err error) {
 	for at, part := range st.parts {
 		mayWrite := part.writes() || part == procedure || (part == commit && isUnknown && s.status != Failed)
 		if mayWrite && !hasFailed && !isEmpty && s.retractWrite == nil && !s.isDirect && st.guard == nil {
-			s.retractWrite = st.scope.NoteWrite()
+			s.retractWrite = st.scope.PresumeWrite()
 		}
 		if isOpen = part.leavesOpen(isOpen); !isOpen {
 			counts := part != rollBack && !hasFailed && (isUnknown || !isAnnounced)
@@ -28,6 +28,7 @@ func (st *Statement) follow(err error) {
 			isUndone := err != nil && (s.status == Failed || (IsConflict(err) && (part != commit || at == len(st.parts)-1)))
 			if counts && !isUndone && s.retractWrite != nil {
 				st.attempt.CommitIn(st.scope)
+				st.scope.NoteWrite()
 				st.scope.NoteProgress()
 			}
 			s.settleWrite(counts)
@@ -95,6 +96,6 @@ func (s *Session) presumeWrite(next *scope.Scope) {
 		s.retractJoin()
 	}
 	if !s.isDirect {
-		s.retractJoin = next.NoteWrite()
+		s.retractJoin = next.PresumeWrite()
 	}
 }

@@ -14,12 +14,16 @@ import (
 // Raw is a driver's connection, with the same methods whichever optional interfaces it has. It
 // implements [session.Conn].
 type Raw struct {
-	Inner      driver.Conn
-	inTx       bool
-	parameters parameters // nil if the driver hides them
+	Inner  driver.Conn
+	inTx   bool
+	pgConn pgConn // nil unless the driver is pgx
 }
 
-type parameters interface{ ParameterStatus(name string) string }
+type pgConn interface {
+	ParameterStatus(name string) string
+	PID() uint32
+	IsClosed() bool
+}
 
 // NewRaw uses reflection to find the parameters of pgx, which this package must not import.
 func NewRaw(inner driver.Conn) *Raw {
@@ -31,16 +35,26 @@ func NewRaw(inner driver.Conn) *Raw {
 	}
 	raw, value := &Raw{Inner: inner}, reflect.ValueOf(inner)
 	if value.Type().String() == "*stdlib.Conn" {
-		raw.parameters, _ = get(get(value.MethodByName("Conn")).MethodByName("PgConn")).Interface().(parameters)
+		raw.pgConn, _ = get(get(value.MethodByName("Conn")).MethodByName("PgConn")).Interface().(pgConn)
 	}
 	return raw
 }
 
 func (r *Raw) Parameter(name string) (string, bool) {
-	if r.parameters == nil {
+	if r.pgConn == nil {
 		return "", false
 	}
-	return r.parameters.ParameterStatus(name), true
+	return r.pgConn.ParameterStatus(name), true
+}
+
+func (r *Raw) PID() uint32 { return r.pgConn.PID() }
+
+func (r *Raw) IsBroken() bool {
+	if r.pgConn != nil {
+		return r.pgConn.IsClosed()
+	}
+	validator, ok := r.Inner.(driver.Validator)
+	return ok && !validator.IsValid()
 }
 
 // Status cannot rule out a local transaction that was begun with a statement instead of BeginTx.

@@ -4,12 +4,14 @@ package main
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"database/sql"
 	"fmt"
 	"io"
 	"log"
 	"net/http"
+	"net/http/httptest"
 	"os"
 	"slices"
 	"strconv"
@@ -28,6 +30,38 @@ var (
 	verifier *accede.Verifier
 	client   = &http.Client{Transport: accede.StrictTransport(nil, http.StatusNotFound)}
 )
+
+type txKey struct{}
+
+// querier is a pool or a local transaction.
+type querier interface {
+	accede.Tx
+	QueryRowContext(ctx context.Context, query string, args ...any) *sql.Row
+}
+
+// database returns the local transaction of the enclosing step "atomic", or else the pool.
+func database(ctx context.Context) querier {
+	if tx, ok := ctx.Value(txKey{}).(*sql.Tx); ok {
+		return tx
+	}
+	return db
+}
+
+func atomically(ctx context.Context, work func(context.Context) error) error {
+	tx, isNested := ctx.Value(txKey{}).(*sql.Tx)
+	if !isNested {
+		return inTx(ctx, func(tx *sql.Tx) error { return work(context.WithValue(ctx, txKey{}, tx)) })
+	}
+	if _, err := tx.ExecContext(ctx, "SAVEPOINT step"); err != nil {
+		return err
+	}
+	err, end := work(ctx), "RELEASE step"
+	if err != nil {
+		end = "ROLLBACK TO step; " + end
+	}
+	_, endErr := tx.ExecContext(ctx, end)
+	return cmp.Or(err, endErr)
+}
 
 func inTx(ctx context.Context, work func(*sql.Tx) error) error {
 	tx, err := db.BeginTx(ctx, nil)
@@ -51,6 +85,19 @@ func save(ctx context.Context, id string) error {
 func balance(ctx context.Context) (amount string, err error) {
 	err = db.QueryRowContext(ctx, "SELECT balance FROM account WHERE id = 'ann'").Scan(&amount)
 	return amount, err
+}
+
+// sendPlainly ignores the status.
+func sendPlainly(ctx context.Context, url string, body []byte) error {
+	request, err := http.NewRequestWithContext(ctx, http.MethodPost, url, bytes.NewReader(body))
+	if err != nil {
+		return err
+	}
+	response, err := http.DefaultClient.Do(request)
+	if err != nil {
+		return err
+	}
+	return response.Body.Close()
 }
 
 func send(ctx context.Context, method, url string, body []byte) error {
@@ -108,6 +155,40 @@ func hook(_ http.ResponseWriter, r *http.Request) error {
 	return accede.AfterCommit(r.Context(), func(ctx context.Context) error { return save(ctx, id+"-hook") })
 }
 
+func saveIfGiven(ctx context.Context, r *http.Request) error {
+	if id := r.FormValue("id"); id != "" {
+		return save(ctx, id)
+	}
+	return nil
+}
+
+// decline records its first status, because net/http cannot take that back for the 500 of an error.
+func decline(w http.ResponseWriter, r *http.Request) (err error) {
+	recorded := httptest.NewRecorder()
+	accede.Handler(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		err = accede.Transaction(r.Context(), "decline", func(ctx context.Context) error {
+			defer w.WriteHeader(http.StatusPaymentRequired)
+			return saveIfGiven(ctx, r)
+		})
+	})).ServeHTTP(recorded, r)
+	if err == nil {
+		w.WriteHeader(recorded.Code)
+	}
+	return err
+}
+
+func forgiven(w http.ResponseWriter, r *http.Request) error {
+	defer func() {
+		if cause := recover(); cause != nil {
+			fmt.Fprintln(w, cause)
+		}
+	}()
+	if err := saveIfGiven(r.Context(), r); err != nil {
+		return err
+	}
+	panic("forgiven")
+}
+
 func stream(w http.ResponseWriter, r *http.Request) error {
 	size, err := strconv.Atoi(r.FormValue("bytes"))
 	if err != nil {
@@ -156,7 +237,7 @@ func main() {
 	routes.Handle("/accede/", actions)
 	routes.HandleFunc("GET /health", func(http.ResponseWriter, *http.Request) {})
 	for path, handle := range map[string]func(http.ResponseWriter, *http.Request) error{
-		"/take": take, "/order": order, "/hook": hook, "/stream": stream, "/run": runSteps,
+		"/take": take, "/order": order, "/hook": hook, "/stream": stream, "/decline": decline, "/forgiven": forgiven, "/run": runSteps,
 	} {
 		routes.HandleFunc(path, func(w http.ResponseWriter, r *http.Request) {
 			if err := handle(w, r); err != nil {

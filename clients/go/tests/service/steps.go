@@ -10,6 +10,7 @@ import (
 	"io"
 	"log"
 	"net/http"
+	"net/url"
 	"time"
 
 	"accede"
@@ -31,6 +32,9 @@ func runSteps(w http.ResponseWriter, r *http.Request) (err error) {
 	if current.body, err = io.ReadAll(r.Body); err != nil {
 		return err
 	}
+	if r.Method == http.MethodGet {
+		current.body = []byte(r.FormValue("steps"))
+	}
 	var steps []any
 	if err := json.Unmarshal(current.body, &steps); err != nil {
 		return err
@@ -41,6 +45,9 @@ func runSteps(w http.ResponseWriter, r *http.Request) (err error) {
 	}
 	w.Header().Set("Content-Type", "application/json")
 	current.noteFailure(err)
+	if current.status/100 == 3 {
+		w.Header().Set("Location", "/health")
+	}
 	w.WriteHeader(current.status)
 	return json.NewEncoder(w).Encode(current)
 }
@@ -132,8 +139,10 @@ func (r *run) step(ctx context.Context, name string, args []any) error {
 	case "lock":
 		return r.lock(ctx, args[0].(string), args[1].(map[string]any), inner)
 	case "sql":
-		_, err := db.ExecContext(ctx, args[0].(string))
+		_, err := database(ctx).ExecContext(ctx, args[0].(string))
 		return err
+	case "atomic":
+		return atomically(ctx, inner)
 	case "local":
 		return inner(accede.Local(ctx))
 	case "retry":
@@ -172,6 +181,12 @@ func (r *run) step(ctx context.Context, name string, args []any) error {
 	case "call", "put":
 		body, _ := json.Marshal(args[1])
 		return send(ctx, map[string]string{"call": http.MethodPost, "put": http.MethodPut}[name], args[0].(string), body)
+	case "get":
+		steps, _ := json.Marshal(args[1])
+		return send(ctx, http.MethodGet, args[0].(string)+"?steps="+url.QueryEscape(string(steps)), nil)
+	case "plain":
+		body, _ := json.Marshal(args[1])
+		return sendPlainly(ctx, args[0].(string), body)
 	case "outcome":
 		return r.outcome(ctx, args[0].(string))
 	case "balance":
@@ -187,10 +202,14 @@ func (r *run) step(ctx context.Context, name string, args []any) error {
 func (r *run) entryStep(ctx context.Context, name, id string) error {
 	switch name {
 	case "write":
+		if tx, isAtomic := ctx.Value(txKey{}).(*sql.Tx); isAtomic {
+			_, err := tx.ExecContext(ctx, insert, id)
+			return err
+		}
 		return save(ctx, id)
 	case "count":
 		var count string
-		return r.note(&count, db.QueryRowContext(ctx, "SELECT count(*) FROM entry WHERE id = $1", id).Scan(&count))
+		return r.note(&count, database(ctx).QueryRowContext(ctx, "SELECT count(*) FROM entry WHERE id = $1", id).Scan(&count))
 	case "pending":
 		tx, err := db.BeginTx(ctx, nil)
 		if err == nil {
