@@ -1,3 +1,4 @@
+import "./calls/plain-calls.js";
 import "./context/web-locks.js";
 
 export { type Action, Actions, type ActionsOptions } from "./actions.js";

@@ -32,13 +32,15 @@ const DRIVERS = {
 const write = () => afterCommit(() => {});
 
 /** Runs the work in a called request, and compares what its response says about writes. */
-async function checkWritten(t, expected, work) {
+async function checkWritten(t, expected, work, body = /^$/) {
   const url = await serveJoined(t, async (_, response) => {
     response.setHeader("x-accede-written", "forwarded");
     response.end(await work().then(() => "", String));
   });
-  const response = await heedlessFetch(url);
-  assert.equal(await response.text(), "");
+  // From outside, or the called request's writes would also count for its caller.
+  const headers = accede.xidHeaders();
+  const response = await local(() => fetch(url, { headers }));
+  assert.match(await response.text(), body);
   assert.equal(response.headers.get("x-accede-written"), expected, String(work));
 }
 
@@ -71,7 +73,9 @@ for (const [name, [open, table]] of Object.entries(DRIVERS)) {
     };
     const caught = () => assert.rejects(begin(conflict));
     await assert.rejects(transaction("test", caught), /was not repeated/);
-    await transaction("test", () => caught().then(() => begin((tx) => run("SELECT 1", tx))));
+    // The proxy wants the repeat to return to the table.
+    const reread = (tx) => run(`SELECT 1 FROM ${table} LIMIT 1`, tx);
+    await transaction("test", () => caught().then(() => begin(reread)));
   });
 }
 
@@ -90,9 +94,9 @@ test("only a commit makes up for a conflict on a reserved connection", async (t)
   }
 });
 
-test("a commit whose answer is lost counts as a write, and a SELECT does not", async (t) => {
-  for (const [first, last, written] of [
-    ["BEGIN", "COMMIT", "1"],
+test("a commit whose answer is lost counts as a write and rolls back, and a SELECT does not", async (t) => {
+  for (const [first, last, written, body] of [
+    ["BEGIN", "COMMIT", "1", /must roll back: a connection to the proxy failed/],
     ["SELECT 1", "SELECT 2", "0"],
   ]) {
     const client = (await newPool(t).connect()).on("error", () => {});
@@ -102,7 +106,7 @@ test("a commit whose answer is lost counts as a write, and a SELECT does not", a
       client.connection.stream.destroy();
       await assert.rejects(lost);
     };
-    await rolledBack(() => checkWritten(t, written, work)).finally(() => client.release(true));
+    await rolledBack(() => checkWritten(t, written, work, body)).finally(() => client.release(true));
   }
 });
 

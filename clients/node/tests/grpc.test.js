@@ -69,6 +69,34 @@ async function connect(t, handlers, options = {}) {
   return { client, unary, check, stream: (text) => client.stream().end(text).toArray() };
 }
 
+test("a call that has lost its XID is marked after a refused write, also one further on", async (t) => {
+  const pool = newPool(t);
+  const { client, unary } = await connect(t, {
+    async unary({ request }, respond) {
+      if (request === "write") await pool.query(INSERT, ["lost"]).catch(() => {});
+      if (request === "pass on") await unary("write");
+      respond(null, "");
+    },
+  });
+  const marksOf = (text) =>
+    new Promise((resolve) => client.unary(text, () => {}).on("status", resolve)).then(
+      ({ code, metadata }) => [code, ...metadata.get("x-accede-rollback-only")],
+    );
+  const marks = await Promise.all(["read", "write", "pass on"].map(marksOf));
+  assert.deepEqual(marks, [[0], [0, "1"], [0, "1"]]);
+});
+
+test("a transaction that writes and sends an error status rolls back", async (t) => {
+  let ended;
+  const { unary } = await connect(t, {
+    unary(_, respond) {
+      ended = transaction("test", () => afterCommit(() => {}).then(() => respond({ code: NOT_FOUND })));
+    },
+  });
+  await assert.rejects(local(() => unary("order")), { code: NOT_FOUND });
+  await assert.rejects(ended, { detail: /error status 5/ });
+});
+
 test("XIDs stay apart in unary calls, streams and callbacks", async (t) => {
   const pool = newPool(t);
   const { client, unary, stream } = await connect(t, {

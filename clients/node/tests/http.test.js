@@ -140,9 +140,10 @@ test("fetch replaces stale headers, keeps the others, and changes no argument", 
     [new Request(url, { headers })],
   ]) {
     const seen = await withXid(XID, async () => (await fetch(...request)).json());
+    const [callId] = /^[0-9a-f]{16}$/.exec(seen["x-accede-call"]);
     assert.deepEqual(
       Object.keys(given).map((name) => seen[name]),
-      [XID, undefined, undefined, undefined, "b"],
+      [XID, undefined, undefined, callId, "b"],
     );
   }
   assert.deepEqual(Object.fromEntries(headers), given);

@@ -34,7 +34,15 @@ import {
   rows,
   visit,
 } from "./mysql.js";
-import { detached, eventually, gate, rolledBack, STILL_OPEN, STILL_RUNNING } from "./support.js";
+import {
+  CONNECTION_FAILED,
+  detached,
+  eventually,
+  gate,
+  rolledBack,
+  STILL_OPEN,
+  STILL_RUNNING,
+} from "./support.js";
 
 const INSERT = "INSERT INTO buyer (email) VALUES (?)";
 const SHOW = { sql: "SHOW accede.xid", rowsAsArray: true };
@@ -188,7 +196,7 @@ test("writes that were lost with an idle connection keep the transaction from co
       await connection.promise().query(insert(randomUUID()));
       await Promise.all([once(connection, "error"), lose(connection)]);
     };
-    await assert.rejects(transaction("test", work), STILL_OPEN);
+    await assert.rejects(transaction("test", work), CONNECTION_FAILED);
   }
 });
 

@@ -143,7 +143,7 @@ const CLIENTS = {
 };
 
 for (const [name, newClient] of Object.entries(CLIENTS)) {
-  test(`${name}: each call that may write has a new id`, async (t) => {
+  test(`${name}: each call has a new id`, async (t) => {
     const url = await serveJoined(t, ({ headers }, response) => {
       write();
       response.end(headers["x-accede-call"]);
@@ -153,9 +153,8 @@ for (const [name, newClient] of Object.entries(CLIENTS)) {
       const send = () => newClient(options)(url, { method, headers });
       return transaction("test", async () => (await Promise.all([send(), send()])).join());
     };
-    assert.equal(await idsOf("GET"), ",");
-    for (const options of [{}, { strict: false }])
-      assert.match(await idsOf("POST", options), /^([0-9a-f]{16}),(?!\1)[0-9a-f]{16}$/);
+    for (const [method, options] of [["GET"], ["POST"], ["POST", { strict: false }]])
+      assert.match(await idsOf(method, options), /^([0-9a-f]{16}),(?!\1)[0-9a-f]{16}$/);
   });
 
   test(`${name}: a success must echo the id`, async (t) => {
@@ -169,11 +168,22 @@ for (const [name, newClient] of Object.entries(CLIENTS)) {
     await assert.rejects(swallowed, { detail: /upgrade the called service's .* headers$/ });
   });
 
+  test(`${name}: a gateway's redirect to a page that joins is no success`, async (t) => {
+    const login = await serveJoined(t, (_, response) => response.end("log in"));
+    const gateway = await serve(t, (_, response) => response.writeHead(302, { location: login }).end());
+    const call = (method, options) => transaction("test", () => newClient(options)(gateway, { method }));
+    await assert.rejects(call("POST"), { detail: /^POST http:.* was redirected with 302/ });
+    assert.equal(await call("GET"), "log in");
+    assert.equal(await call("POST", { strict: false }), "log in");
+  });
+
   test(`${name}: redirects and allowed statuses pass`, async (t) => {
     const last = await serveJoined(t, ({ method }, response) => response.end(method));
-    const first = await serveJoined(t, ({ url }, response) =>
-      response.writeHead(Number(url.slice(1)), { location: last + url }).end(),
-    );
+    const first = await serveJoined(t, ({ url }, response) => {
+      // Without a write, a 303 is refused.
+      if (url === "/303") write();
+      response.writeHead(Number(url.slice(1)), { location: last + url }).end();
+    });
     const post = (status) => newClient({ allow: [404] })(`${first}/${status}`, { method: "POST" });
     const passing = transaction("test", () => Promise.all([303, 307, 404].map(post)));
     assert.deepEqual(await passing, ["GET", "POST", ""]);

@@ -1,6 +1,6 @@
 // The service for clients/testing/scenarios, with Express and Knex.
 
-import { AsyncResource } from "node:async_hooks";
+import { AsyncLocalStorage, AsyncResource } from "node:async_hooks";
 import { pipeline } from "node:stream/promises";
 
 import * as accede from "accede";
@@ -13,11 +13,18 @@ const fetch = accede.instrumentFetch({ allow: [404] });
 const verifier = new accede.Verifier(WEBHOOK_SECRET);
 const withoutContext = AsyncResource.bind((work) => work());
 
+/** The local transaction of the enclosing step `atomic`. */
+const enclosing = new AsyncLocalStorage();
+const atomically = (work) => (enclosing.getStore() ? work(enclosing.getStore()) : db.transaction(work));
+
 const save = (id, tx = db) => tx("entry").insert({ id });
 const balance = async () => String((await db("account").where({ id: "ann" }).first()).balance);
 
 async function send(method, url, steps) {
-  const response = await fetch(url, { method, body: JSON.stringify(steps) });
+  const body = JSON.stringify(steps);
+  const response = await (method === "GET"
+    ? fetch(`${url}?${new URLSearchParams({ steps: body })}`)
+    : fetch(url, { method, body }));
   const text = await response.text();
   if (!response.ok && response.status !== 404) throw new Error(text);
 }
@@ -54,10 +61,14 @@ function nameOf(error) {
 /** Returns the function that runs the steps of one request. */
 function interpreter(request, notes, unfinished) {
   const verbs = {
-    write: (id) => db.transaction((tx) => save(id, tx)),
+    write: (id) => atomically((tx) => save(id, tx)),
     add: (id, amount) => db("account").where({ id }).increment("balance", amount),
     balance: async () => notes.push(await balance()),
-    count: async (id) => notes.push((await db("entry").where({ id }).count().first()).count),
+    async count(id) {
+      const tx = enclosing.getStore() ?? db;
+      notes.push((await tx("entry").where({ id }).count().first()).count);
+    },
+    atomic: (steps) => (enclosing.getStore() ?? db).transaction((tx) => enclosing.run(tx, run, steps)),
     async pending(id) {
       const tx = await db.transaction();
       unfinished.push(tx);
@@ -74,7 +85,14 @@ function interpreter(request, notes, unfinished) {
     },
     call: (url, steps) => send("POST", url, steps),
     put: (url, steps) => send("PUT", url, steps),
-    respond: (status) => request.res.status(status),
+    get: (url, steps) => send("GET", url, steps),
+    async plain(url, steps) {
+      await (await globalThis.fetch(url, { method: "POST", body: JSON.stringify(steps) })).text();
+    },
+    respond(status) {
+      request.res.status(status);
+      if (status >= 300 && status < 400) request.res.location("/health");
+    },
     after_commit: (id) => accede.afterCommit(() => save(id)),
     after_rollback: (id) => accede.afterRollback(() => save(id)),
     async outcome(xid) {
@@ -87,7 +105,7 @@ function interpreter(request, notes, unfinished) {
     transaction: (steps) => accede.transaction("scenario", () => run(steps), { timeoutMs: 30_000 }),
     transaction_with_retries: (steps) =>
       accede.transaction("scenario", () => run(steps), { timeoutMs: 30_000, retries: 2 }),
-    sql: (text) => db.transaction((tx) => tx.raw(text)),
+    sql: (text) => atomically((tx) => tx.raw(text)),
     async keyed(key, request, result, steps) {
       const work = () => run(steps).then(() => result);
       notes.push(await accede.transaction("scenario", work, { key, request, timeoutMs: 30_000 }));
@@ -171,10 +189,29 @@ app.post("/stream", async (request, response) => {
   }, response);
 });
 
+app.post("/decline", async (request, response) => {
+  await accede
+    .transaction("decline", async () => {
+      if (request.query.id) await save(request.query.id);
+      response.status(402);
+    })
+    .catch(() => response.status(500));
+  response.end();
+});
+
+app.post("/forgiven", async (request) => {
+  if (request.query.id) await save(request.query.id);
+  throw new Error("forgiven");
+});
+
+app.use("/forgiven", (error, _request, response, next) =>
+  error.message === "forgiven" ? response.json({ forgiven: true }) : next(error),
+);
+
 app.all("/run", express.raw({ type: () => true }), async (request, response) => {
   const [notes, unfinished] = [[], []];
   const run = interpreter(request, notes, unfinished);
-  const error = await run(JSON.parse(request.body)).catch(nameOf);
+  const error = await run(JSON.parse(request.query.steps ?? request.body)).catch(nameOf);
   await Promise.allSettled(unfinished.flatMap((tx) => [tx.commit(), tx.executionPromise]));
   response.status(error ? 500 : response.statusCode).json({ notes, error });
 });

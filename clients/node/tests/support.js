@@ -13,6 +13,7 @@ export const XID = "01c4095368400000";
 export const OTHER_XID = "01c4095368400001";
 export const STILL_OPEN = { name: "RolledBackError", code: "REQUESTED", message: /still open/ };
 export const STILL_RUNNING = { ...STILL_OPEN, message: /still running/ };
+export const CONNECTION_FAILED = { ...STILL_OPEN, message: /a connection to the proxy failed/ };
 export const INSERT = "INSERT INTO customer (email) VALUES ($1)";
 export const CONFLICT = "DO $$ BEGIN RAISE serialization_failure; END $$";
 export const saying = (pattern) => (error) => pattern.test(inspect(error, { depth: 9 }));

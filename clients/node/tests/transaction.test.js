@@ -18,6 +18,7 @@ import {
 } from "accede";
 
 import {
+  CONNECTION_FAILED,
   emails,
   eventually,
   gate,
@@ -196,7 +197,7 @@ test("retry discards the commit hooks of a failed attempt", async () => {
   assert.deepEqual(ran, ["beside", 3]);
 });
 
-test("a lost local transaction is pending until the application has noticed", async (t) => {
+test("a lost local transaction rolls back, whether or not the application has noticed", async (t) => {
   const pool = newPool(t);
   const lose = (after) =>
     transaction("test", async () => {
@@ -210,9 +211,9 @@ test("a lost local transaction is pending until the application has noticed", as
         client.release();
       }
     });
-  await assert.rejects(lose(Boolean), { detail: /still open/ });
-  // The package no longer objects, but the proxy does if it notices the loss before the commit.
-  await lose((client) => assert.rejects(client.query("COMMIT"))).catch(({ code }) => {
-    assert.equal(code, "BRANCH_FAILED");
-  });
+  await assert.rejects(lose(Boolean), CONNECTION_FAILED);
+  await assert.rejects(
+    lose((client) => assert.rejects(client.query("COMMIT"))),
+    CONNECTION_FAILED,
+  );
 });

@@ -1,33 +1,39 @@
 // Gives an HTTP request that joins no transaction its context, from its arrival on. Frameworks run
 // code before the middleware, and skip the middleware after an error such as an invalid body.
 
-import { channel, subscribe, unsubscribe } from "node:diagnostics_channel";
 import type { IncomingMessage, Server, ServerResponse } from "node:http";
 
 import {
   type Context,
   currentLock,
+  type LostRequest,
   type OrdinaryRequest,
   presumed,
   runIn,
   runUnder,
   UNMARKED,
 } from "../context/current.js";
-import { wrap } from "../context/hook.js";
+import { listen, wrap } from "../context/hook.js";
 import { processState } from "../context/process-state.js";
-import { isCallback, isSafeMethod } from "./headers.js";
-import { ABANDONED_MS, isFromTransaction, newOrdinaryRequest } from "./incoming.js";
+import { isCallback, isSafeMethod, ROLLBACK_ONLY_HEADER } from "./headers.js";
+import {
+  ABANDONED_MS,
+  hasLostXid,
+  isFromTransaction,
+  newLostRequest,
+  newOrdinaryRequest,
+} from "./incoming.js";
+import { watchStatus } from "./status.js";
 
-const STARTS = "http.server.request.start";
 // In the global registry, so that a second copy of this package sees them too.
 const ARRIVALS = Symbol.for("accede.arrivals");
-const SUBSCRIBER = Symbol.for("accede.subscriber");
 
 interface Arrivals {
   /** Whether all middleware of this process has `localByDefault`. Unset without any. */
   isLocalByDefault?: boolean;
   readonly servers: WeakSet<Server>;
   readonly contexts: WeakMap<IncomingMessage, OrdinaryRequest>;
+  readonly lostContexts: WeakMap<ServerResponse, LostRequest>;
   readonly eventContexts: WeakMap<IncomingMessage, Context>;
 }
 
@@ -35,14 +41,11 @@ const shared = globalThis as { [ARRIVALS]?: Arrivals };
 const arrivals = (shared[ARRIVALS] ??= {
   servers: new WeakSet(),
   contexts: new WeakMap(),
+  lostContexts: new WeakMap(),
   eventContexts: new WeakMap(),
 });
 
-const starts = channel(STARTS) as { [SUBSCRIBER]?: typeof hookServer };
-subscribe(STARTS, hookServer);
-// Jest loads this again for each file, and a subscriber would keep its realm in memory.
-if (starts[SUBSCRIBER]) unsubscribe(STARTS, starts[SUBSCRIBER]);
-starts[SUBSCRIBER] = hookServer;
+listen("http.server.request.start", hookServer);
 
 export function noteMiddleware(localByDefault: boolean): void {
   arrivals.isLocalByDefault = localByDefault && arrivals.isLocalByDefault !== false;
@@ -61,6 +64,19 @@ export function ordinaryContextOf(
     context.reads = "wait";
   });
   return context;
+}
+
+/** Returns the one context of a request that has lost its XID. */
+export function lostContextOf(response: ServerResponse): LostRequest {
+  return arrivals.lostContexts.getOrInsertComputed(response, () => {
+    const context = newLostRequest();
+    // As late as possible, because an error handler may clear the headers.
+    wrap(response, "writeHead", (_, args, writeHead) => {
+      if (context.isRefused && !response.headersSent) response.setHeader(ROLLBACK_ONLY_HEADER, "1");
+      return writeHead(...args);
+    });
+    return context;
+  });
 }
 
 /**
@@ -112,10 +128,11 @@ function hookServer(message: unknown): void {
 
 function arrive(request: IncomingMessage, response: ServerResponse, handle: () => unknown): unknown {
   processState.noteServing();
+  watchStatus(response);
   if (isFromTransaction(request.headers)) {
     // Also without any middleware: the caller's rollback would not undo a write.
     suspect(request, response);
-    return runIn(UNMARKED, handle);
+    return runIn(hasLostXid(request.headers) ? lostContextOf(response) : UNMARKED, handle);
   }
   // Strict middleware lets a callback pass, and must be the one to give it its context.
   if (!arrivals.isLocalByDefault || isCallback(request.headers)) return handle();

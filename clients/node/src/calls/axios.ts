@@ -87,8 +87,8 @@ function joinRequest(axios: Axios, scope: Scope, call: OutgoingCall, isStrict: b
       if (!currentScope() || (scope.isLate && config.signal?.aborted)) return config;
       const mayWrite = !isSafeMethod(config.method);
       if (mayWrite) {
-        const name = nameOfRequest(config.method, axios.getUri(config as never));
-        admitWrite(scope, config, name, isStrict);
+        call.name = nameOfRequest(config.method, axios.getUri(config as never));
+        admitWrite(scope, config, call.name, isStrict);
       }
       call.setHeaders(config.headers, (name) => config.headers.delete(name), mayWrite);
       return config;

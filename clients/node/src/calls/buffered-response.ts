@@ -89,6 +89,7 @@ export class BufferedResponse {
    * should wait for the promise, if one is returned.
    */
   fail(error: unknown): Promise<unknown> | undefined {
+    if (!this.#head) this.#request.noteException(error);
     const isUnfinished = this.#phase === "buffering" || this.#phase === "streaming";
     if (isUnfinished && this.#head && endingOf(this.#head.statusCode) === "success") {
       const problem = `the application failed: ${messageOf(error)}`;

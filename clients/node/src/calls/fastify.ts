@@ -3,7 +3,7 @@ import type { IncomingMessage, ServerResponse } from "node:http";
 import { type Context, currentContext, isOrdinary, runIn } from "../context/current.js";
 import { wrap } from "../context/hook.js";
 import type { MiddlewareOptions } from "./incoming.js";
-import { middleware, watchHandler } from "./middleware.js";
+import { middleware, reportError, watchHandler } from "./middleware.js";
 
 // The parts of Fastify that are used here, so that it is not a dependency.
 interface Reply {
@@ -14,6 +14,10 @@ interface Hooks {
   addHook(
     name: "onRequest",
     hook: (request: { raw: IncomingMessage }, reply: Reply, next: () => void) => void,
+  ): unknown;
+  addHook(
+    name: "onError",
+    hook: (request: unknown, reply: Reply, error: unknown, next: () => void) => void,
   ): unknown;
   addHook(name: "onRoute", hook: (route: { handler: unknown }) => void): unknown;
 }
@@ -34,6 +38,11 @@ export function fastifyPlugin(
       bindTimeout(request.raw);
       next();
     });
+  });
+  // For the errors of hooks, and those that a handler sends instead of throwing.
+  hooks.addHook("onError", (_request, reply, error, next) => {
+    void reportError(reply.raw, error);
+    next();
   });
   // Fastify only logs an error that comes after the reply.
   hooks.addHook("onRoute", (route) => {

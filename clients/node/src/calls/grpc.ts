@@ -4,8 +4,10 @@ import {
   bound,
   currentContext,
   currentScope,
+  isLost,
   isOrdinary,
   isOutside,
+  noteRefusal,
   runIn,
 } from "../context/current.js";
 import { decisionWait } from "../context/decision-wait.js";
@@ -26,6 +28,7 @@ import {
 import {
   ABANDONED_MS,
   contextOf,
+  hasLostXid,
   isFromTransaction,
   type MiddlewareOptions,
   type RequestContext,
@@ -105,12 +108,12 @@ export function grpcClientInterceptor(options: ClientOptions = {}): GrpcClientIn
       return delayedCall(wait, () => intercept(callOptions, nextCall), deadline) as never;
     }
     const [context, scope] = [currentContext(), currentScope()];
-    const isLost = isStrict && mayHaveLostXid();
+    const lacksXid = isLost(context) || (isStrict && mayHaveLostXid());
     const call = nextCall(callOptions);
     wrap(call, "start", (_, args, start) => {
       const metadata = (args[0] as Metadata).clone();
       const listener = args[1] as Partial<Listener<ClientEvent>> | undefined;
-      if (isLost) metadata.set(CONTEXT_HEADER, "none");
+      if (lacksXid) metadata.set(CONTEXT_HEADER, "none");
       const name = `the gRPC call ${callOptions.method_definition.path}`;
       // The events come from a connection that all calls share.
       const forward = (event: ClientEvent): ((value: unknown) => void) =>
@@ -137,6 +140,7 @@ export function grpcClientInterceptor(options: ClientOptions = {}): GrpcClientIn
         },
         onReceiveMessage: forward("onReceiveMessage"),
         onReceiveStatus: (status: Status) => {
+          if (status.metadata?.get(ROLLBACK_ONLY_HEADER).length) noteRefusal(context);
           forward("onReceiveStatus")(outgoing ? judged(outgoing, metadata, status, head) : status);
         },
       });
@@ -204,7 +208,9 @@ function joinCall(call: ServerCall, method: Method, options: MiddlewareOptions):
     endSuspicion?.();
     endSuspicion = undefined;
     if (!joined) {
-      call.sendStatus(status);
+      const own = currentScope();
+      if (own && status.code !== OK) own.errorStatus = status.code;
+      call.sendStatus(isLost(context) && context.isRefused ? marked(status, received) : status);
       return;
     }
     void finalStatus(joined, status, received).then((last) => {
@@ -216,7 +222,8 @@ function joinCall(call: ServerCall, method: Method, options: MiddlewareOptions):
   };
   const refuse = (error: unknown): void => {
     const code = error instanceof XidMissing ? FAILED_PRECONDITION : INVALID_ARGUMENT;
-    call.sendStatus({ code, details: messageOf(error) });
+    const status = { code, details: messageOf(error) };
+    call.sendStatus(hasLostXid(headersOf(received)) ? marked(status, received) : status);
   };
   return {
     sendMetadata,
@@ -300,13 +307,16 @@ function isJoinedAlready({ xid, callId }: Scope): boolean {
 async function finalStatus(joined: JoinedRequest, status: Status, sample: Metadata): Promise<Status> {
   const objection = await joined.finish(status.code, endingOf(status));
   if (!objection) return status;
-  const { replacesResponse } = objection;
-  const metadata = (replacesResponse ? undefined : status.metadata?.clone()) ?? emptyLike(sample);
-  metadata.set(ROLLBACK_ONLY_HEADER, "1");
-  if (!replacesResponse) return { ...status, metadata };
+  if (!objection.replacesResponse) return marked(status, sample);
   // Metadata is limited in size, and an error may quote a whole statement.
   const details = wellFormed(joined.refusalOf(objection).slice(0, 1000));
-  return { code: ABORTED, details, metadata };
+  return marked({ code: ABORTED, details }, sample);
+}
+
+function marked(status: Status, sample: Metadata): Status {
+  const metadata = status.metadata?.clone() ?? emptyLike(sample);
+  metadata.set(ROLLBACK_ONLY_HEADER, "1");
+  return { ...status, metadata };
 }
 
 function endingOf({ code }: Status): Ending {

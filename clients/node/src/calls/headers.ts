@@ -54,6 +54,11 @@ export function isSafeMethod(method = "GET"): boolean {
   return SAFE_METHODS.has(method.toUpperCase());
 }
 
+/** Whether a client follows this status with a GET, and so gives up the request's own work. */
+export function redirectsToGet(status: number): boolean {
+  return status >= 301 && status <= 303;
+}
+
 export function isEventStream(contentType: unknown): boolean {
   return /^\s*text\/event-stream/i.test(String(contentType));
 }

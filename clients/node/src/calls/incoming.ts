@@ -2,7 +2,7 @@
 
 import type { IncomingHttpHeaders } from "node:http";
 
-import { type OrdinaryRequest, type Outside, UNMARKED } from "../context/current.js";
+import { type LostRequest, type OrdinaryRequest, type Outside, UNMARKED } from "../context/current.js";
 import { PendingWork } from "../context/pending-work.js";
 import { processState } from "../context/process-state.js";
 import type { Scope } from "../context/scope.js";
@@ -44,8 +44,8 @@ export function contextOf(
   const scope = readHeaders(headers);
   if (scope) return scope;
   if (!strict || isSafe) {
-    const isLocal = localByDefault && !isFromTransaction(headers);
-    return isLocal ? newOrdinaryRequest(isSafe) : UNMARKED;
+    if (hasLostXid(headers)) return newLostRequest();
+    return localByDefault ? newOrdinaryRequest(isSafe) : UNMARKED;
   }
   // Not inside `local`, so a request that only poses as a callback still cannot write.
   if (isCallback(headers) && isActionPath(url)) return UNMARKED;
@@ -57,8 +57,19 @@ export function contextOf(
 
 /** Whether the caller is in a transaction, or may have lost its XID. */
 export function isFromTransaction(headers: IncomingHttpHeaders): boolean {
-  const has = (name: string): boolean => Boolean(headers[name]?.length);
-  return has(XID_HEADER) || has(SEATA_HEADER) || Boolean(headers[CONTEXT_HEADER]?.includes("none"));
+  return namesXid(headers) || hasLostXid(headers);
+}
+
+export function hasLostXid(headers: IncomingHttpHeaders): boolean {
+  return Boolean(headers[CONTEXT_HEADER]?.includes("none")) && !namesXid(headers);
+}
+
+function namesXid(headers: IncomingHttpHeaders): boolean {
+  return [XID_HEADER, SEATA_HEADER].some((name) => headers[name]?.length);
+}
+
+export function newLostRequest(): LostRequest {
+  return { ...UNMARKED, isRefused: false };
 }
 
 export function newOrdinaryRequest(isSafe: boolean): OrdinaryRequest {

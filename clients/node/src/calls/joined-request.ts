@@ -8,6 +8,7 @@ import {
   type HeaderReader,
   JOINED_HEADER,
   onwardCallId,
+  redirectsToGet,
   RETRYABLE_HEADER,
   valuesOf,
   WRITTEN_HEADER,
@@ -41,6 +42,10 @@ export class JoinedRequest {
   #hasFailed = false;
   #rollback: Promise<boolean> | undefined;
   #permit: CallPermit | undefined;
+  /** The wait for the permit of a GET that has written. */
+  #starting: Promise<void> | undefined;
+  /** The message of an error that a handler has thrown after a write. */
+  #exception: string | undefined;
   #hasEnded = false;
   #runningHandlers = 0;
 
@@ -48,6 +53,8 @@ export class JoinedRequest {
     readonly scope: Scope,
     /** The method and the path, for messages. */
     readonly name: string,
+    /** False for a method such as GET. */
+    readonly mayWrite: boolean = true,
   ) {}
 
   /** What every response tells the caller. */
@@ -76,6 +83,28 @@ export class JoinedRequest {
       this.scope.noteWrite();
       return false;
     });
+  }
+
+  /** For a method such as GET, which costs no round trip as long as it only reads. */
+  startAtFirstWrite(): void {
+    const { scope, name } = this;
+    const { xid, callId } = scope;
+    if (callId === undefined) return;
+    scope.onWrite = () => {
+      if (this.#permit || this.#hasEnded || scope.isSafeToRepeat) return;
+      this.#permit = new CallPermit(xid, callId, name);
+      this.#starting = this.#permit.acquire().then((refusal) => {
+        if (refusal === undefined) return;
+        const reason = `${name} wrote, but ${refusal}${this.#hint}`;
+        warn(`in transaction ${xid}, ${reason}`);
+        scope.failLate(reason);
+      });
+    };
+  }
+
+  /** Takes a handler's error, which an error handler may yet turn into a success. */
+  noteException(error: unknown): void {
+    if (this.scope.hasWritten) this.#exception ??= messageOf(error);
   }
 
   /** Runs a handler. A timeout may have responded while the handler goes on to write. */
@@ -113,10 +142,13 @@ export class JoinedRequest {
     if (pending !== undefined) scope.failLate(pending);
     // A handler goes on when its caller leaves, and may have written since.
     if (this.#isAborted) await this.abort();
+    // A call that may have written counts only now, because its response could have denied that.
+    if (scope.hasWritten) scope.onWrite?.();
+    if (this.#starting) await this.#starting;
 
     this.#hasFailed = ending !== "success";
     let replacesResponse = !this.#hasFailed;
-    if (!this.#hasFailed) scope.checkConflict();
+    if (!this.#hasFailed) await this.#checkSuccess(status);
     else if (this.#mustNotBeRepeated || pending !== undefined) {
       const problem = `${this.name} wrote, and then responded with ${String(status)}${this.#hint}`;
       const advice = `${problem}. A caller may allow that status, so check before you write`;
@@ -138,6 +170,23 @@ export class JoinedRequest {
 
   refusalOf({ reason }: Objection): string {
     return `transaction ${this.scope.xid} must roll back: ${reason}`;
+  }
+
+  /** Makes the scope rollback-only if a status below 400 hides a failure. */
+  async #checkSuccess(status: number): Promise<void> {
+    const { scope, name } = this;
+    if (this.#exception !== undefined && status < 300 && this.#mustNotBeRepeated) {
+      await this.#rollBack(
+        `${name} wrote and then threw (${this.#exception}), and an error handler responded with ` +
+          `${String(status)}. Only a part of its work may be done, so check before you write${this.#hint}`,
+      );
+    }
+    scope.checkConflict();
+    if (!this.mayWrite || !redirectsToGet(status) || scope.hasWritten) return;
+    scope.failLate(
+      `${name} was redirected with ${String(status)} before it did anything, as to a login page; ` +
+        "authenticate the call, use the final URL, or respond with 2xx",
+    );
   }
 
   #releaseIfRepeatable(): void {

@@ -1,20 +1,23 @@
 import type { IncomingMessage, ServerResponse } from "node:http";
 
-import { bound, isOrdinary, isOutside } from "../context/current.js";
+import { bound, isLost, isOrdinary, isOutside } from "../context/current.js";
 import { messageOf } from "../context/errors.js";
-import { bindEvents, noteMiddleware, ordinaryContextOf, suspect } from "./arrival.js";
+import { bindEvents, lostContextOf, noteMiddleware, ordinaryContextOf, suspect } from "./arrival.js";
 import { BufferedResponse } from "./buffered-response.js";
 import { watchExpressHandlers } from "./express.js";
 import { CALL_HEADER, isSafeMethod, onwardCallId } from "./headers.js";
 import {
   contextOf,
+  hasLostXid,
   isFromTransaction,
   type MiddlewareOptions,
   type RequestContext,
 } from "./incoming.js";
 import { JoinedRequest } from "./joined-request.js";
+import { watchNestFilters } from "./nest.js";
 import { nameOfRequest } from "./outgoing.js";
 import { checkProof, type ProofRefusal } from "./proof-check.js";
+import { watchStatus } from "./status.js";
 
 // In the global registry, so that a second copy of this package finds it too.
 // That copy may be an older one, so the key and the field `held` keep their names.
@@ -40,6 +43,7 @@ export function middleware(options: MiddlewareOptions = {}): Middleware {
   // Express would otherwise leave every request unanswered.
   if ("headers" in options) throw new TypeError("write app.use(middleware()), with parentheses");
   noteMiddleware(options.localByDefault ?? true);
+  watchNestFilters(reportError);
   const admit: Middleware = (request, response: Response, next) => {
     // Express and Fastify may have changed `url`.
     const url = (request as { originalUrl?: string }).originalUrl ?? request.url ?? "";
@@ -49,18 +53,22 @@ export function middleware(options: MiddlewareOptions = {}): Middleware {
     try {
       context = response[BUFFERED]?.context ?? contextOf(request.headers, isSafe, options, url);
     } catch (error) {
+      if (hasLostXid(request.headers)) lostContextOf(response).isRefused = true;
       refuse(response, 400, messageOf(error));
       return;
     }
+    // This and `suspect` are also here, because the arrival of a request of HTTP/2 is not seen.
+    watchStatus(response);
+    if (isLost(context)) context = lostContextOf(response);
     if (isOrdinary(context)) context = ordinaryContextOf(request, response);
     else if (isOutside(context)) {
-      // Also here, because the arrival of a request of HTTP/2 is not seen.
       if (isFromTransaction(request.headers)) suspect(request, response);
     } else if (!response[BUFFERED]) {
-      const joined = new JoinedRequest(context, nameOfRequest(request.method, url));
+      const joined = new JoinedRequest(context, nameOfRequest(request.method, url), !isSafe);
       response[BUFFERED] = { context, held: new BufferedResponse(response, joined), joined };
       if (context.callId !== undefined) replaceCallId(request, onwardCallId(context.callId));
-      if (!isSafe) starting = joined.start(joined.name);
+      if (isSafe) joined.startAtFirstWrite();
+      else starting = joined.start(joined.name);
     }
     watchExpressHandlers(request, reportError, track);
     bindEvents(request, response, context);
@@ -119,6 +127,6 @@ function track(response: Response, handler: () => unknown): unknown {
   return response[BUFFERED] ? response[BUFFERED].joined.track(handler) : handler();
 }
 
-function reportError(response: Response, error: unknown): Promise<unknown> | undefined {
+export function reportError(response: Response, error: unknown): Promise<unknown> | undefined {
   return response[BUFFERED]?.held.fail(error);
 }

@@ -9,6 +9,7 @@ import {
   CALL_HEADER,
   type HeaderReader,
   JOINED_HEADER,
+  redirectsToGet,
   RETRYABLE_HEADER,
   ROLLBACK_ONLY_HEADER,
   TRANSACTION_HEADERS,
@@ -49,6 +50,7 @@ export class OutgoingCall {
   #id: string | undefined;
   /** False if an instrumented client above this one has chosen the id, and expects its echo. */
   #ownsId = false;
+  #mayWrite = false;
   /** The method and the address, for messages. */
   name: string;
 
@@ -66,10 +68,10 @@ export class OutgoingCall {
     const given = String(headers.get(CALL_HEADER));
     for (const name of TRANSACTION_HEADERS) remove(name);
     for (const [name, value] of Object.entries(writeHeaders(scope))) headers.set(name, value);
-    if (!mayWrite) return;
-    this.#ownsId = !scope.openCallIds.has(given);
+    this.#mayWrite = mayWrite;
+    this.#ownsId = !scope.openCalls.has(given);
     this.#id = this.#ownsId ? randomBytes(8).toString("hex") : given;
-    scope.openCallIds.add(this.#id);
+    if (this.#ownsId) scope.openCalls.set(this.#id, this);
     headers.set(CALL_HEADER, this.#id);
   }
 
@@ -96,6 +98,16 @@ export class OutgoingCall {
       scope.requestRollback(`${reason}, which is allowed, after a write; ${remedy}`);
     }
     this.#end();
+  }
+
+  /** The page to which a gateway or an outer middleware redirects may well confirm the XID. */
+  checkRedirect(status: number, header: HeaderReader): void {
+    if (!this.#isStrict || !this.#mayWrite || !redirectsToGet(status)) return;
+    if (this.#hasJoined(header) && !valuesOf(header(WRITTEN_HEADER)).includes("0")) return;
+    this.#scope.requestRollback(
+      `${this.name} was redirected with ${String(status)} before the called service confirmed a ` +
+        "write, as to a login page; authenticate the call, or use the final URL",
+    );
   }
 
   /** For the success of a call that may write. Throws if the call must fail. */
@@ -134,7 +146,7 @@ export class OutgoingCall {
   }
 
   #end(): void {
-    if (this.#id && this.#ownsId) this.#scope.openCallIds.delete(this.#id);
+    if (this.#id && this.#ownsId) this.#scope.openCalls.delete(this.#id);
     this.#endTask?.();
   }
 

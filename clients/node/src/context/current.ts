@@ -19,6 +19,12 @@ export interface Outside {
   readonly enclosing: Pick<Scope, "isLate"> | undefined;
 }
 
+/** A request whose caller has said that it may have lost its XID. */
+export interface LostRequest extends Outside {
+  /** Whether a write of it was refused, here or in a service that it has called. */
+  isRefused: boolean;
+}
+
 /** A value of `accede.reads`: whether reads wait for the undecided writers of their rows. */
 export type Reads = "wait" | "nowait";
 
@@ -133,6 +139,15 @@ export function presumed(context: Context): Context {
 
 export function isOutside(context: Context): context is Outside {
   return typeof context === "object" && "place" in context;
+}
+
+export function isLost(context: Context): context is LostRequest {
+  return typeof context === "object" && "isRefused" in context;
+}
+
+/** Makes the response of a {@link LostRequest} tell its caller to roll back. */
+export function noteRefusal(context: Context): void {
+  if (isLost(context)) context.isRefused = true;
 }
 
 function isAttempt(context: Context): context is Attempt {

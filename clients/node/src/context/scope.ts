@@ -20,6 +20,14 @@ export interface Hook {
   readonly run: () => unknown;
   /** The attempt of `retry` whose failure discards the hook. */
   readonly attempt?: Attempt | undefined;
+  /** Whether its local transaction or savepoint has rolled back. */
+  isDropped?: boolean;
+}
+
+/** A call of a hooked client that has not ended. */
+export interface OpenCall {
+  /** Takes each response, also one whose redirect the client follows by itself. */
+  checkRedirect(status: number, header: (name: string) => unknown): void;
 }
 
 /** One `transaction` or request in a global transaction. All tasks that inherit it share it. */
@@ -33,7 +41,7 @@ export class Scope {
   readonly beganAt: number = performance.now();
   /** The work of the request in which `transaction` began it, where that is known. */
   enclosingWork: PendingWork | undefined;
-  /** The message of a conflict after which nothing has committed or was repeated. */
+  /** Describes a conflict or an unsent write after which nothing has committed or was repeated. */
   conflict: string | undefined;
   /**
    * Whether it or a service that it called has met a conflict, and it has not got past that. Unlike
@@ -42,8 +50,10 @@ export class Scope {
   isRetryable = false;
   /** The requests that it has sent and that may write, unless their response has denied that. */
   readonly writingCalls: Set<unknown> = new Set();
-  /** The ids of the calls that it has sent and that have not ended. */
-  readonly openCallIds: Set<string> = new Set();
+  /** By their ids. */
+  readonly openCalls: Map<string, OpenCall> = new Map();
+  /** The error status that one of its tasks has given to a response of HTTP or gRPC. */
+  errorStatus: number | undefined;
   /** The hooks that `transaction` will run. Unset where the decision is made elsewhere. */
   hooks: Hook[] | undefined;
   /** The coordinator that began the transaction. Unset where it was begun elsewhere. */
@@ -59,6 +69,7 @@ export class Scope {
   /** An action, a saga or a call that it has made, which must not commit twice. */
   remoteWork: string | undefined;
   onRollbackOnly: (() => void) | undefined;
+  onWrite: (() => void) | undefined;
   #hasWritten = false;
   #rollbackReason: string | undefined;
   #endListeners: (() => void)[] | undefined = [];
@@ -112,6 +123,7 @@ export class Scope {
 
   noteWrite(): void {
     this.#hasWritten = true;
+    this.onWrite?.();
   }
 
   /** After a retry or a write, an earlier conflict no longer explains a failure. */
@@ -121,11 +133,7 @@ export class Scope {
 
   /** For its successful end. The proxy lets a conflict pass, because it expects a retry. */
   checkConflict(): void {
-    if (this.conflict === undefined || this.#rollbackReason !== undefined) return;
-    this.markRollbackOnly(
-      `a local transaction met a conflict (${this.conflict}) and was not repeated, so its work ` +
-        "is missing; put it inside retry, or let the error through",
-    );
+    if (this.conflict !== undefined) this.markRollbackOnly(this.conflict);
   }
 
   markRollbackOnly(reason: string): void {

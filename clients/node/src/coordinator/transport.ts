@@ -4,6 +4,7 @@ import { text } from "node:stream/consumers";
 import { setTimeout as sleep } from "node:timers/promises";
 
 import type { Json } from "../context/coordinator-calls.js";
+import { runIn } from "../context/current.js";
 import { messageOf } from "../context/errors.js";
 import { describeProcess } from "./process-header.js";
 import type { Credentials, Settings } from "./settings.js";
@@ -96,10 +97,12 @@ export class Transport {
       ...(token ? { authorization: `Bearer ${token}` } : {}),
     };
     const options = { method: "POST", headers, signal };
-    const request =
+    // Outside any context, or it would count as a call that has lost its XID.
+    const request = runIn(undefined, () =>
       url.protocol === "https:"
         ? https.request(url, { ...options, ...tls, agent: this.#secure })
-        : http.request(url, { ...options, agent: this.#plain });
+        : http.request(url, { ...options, agent: this.#plain }),
+    );
     try {
       const response = await exchange(request, body);
       return decode(response.status, response.text);

@@ -3,12 +3,14 @@ import { setTimeout as sleep } from "node:timers/promises";
 
 import { noteCommittedWrite } from "../context/attempts.js";
 import {
+  type Context,
   currentAttempt,
   currentPlace,
   currentReads,
   currentScope,
   currentWork,
   inheritedScope,
+  noteRefusal,
   type Reads,
 } from "../context/current.js";
 import { outcomeCheck } from "../context/decision-wait.js";
@@ -17,8 +19,10 @@ import { hasCode, isConflict, noteFailure } from "../context/failures.js";
 import type { OpenTransaction, PendingWork } from "../context/pending-work.js";
 import { processState } from "../context/process-state.js";
 import type { Attempt, Scope } from "../context/scope.js";
+import { isBroken, noteBrokenStatement, noteBrokenWrite } from "./broken-connection.js";
 import { LateCommands } from "./late-commands.js";
-import { nameOfWrite } from "./sql-text.js";
+import { currentSender, OpenWork, type Sender } from "./open-work.js";
+import { kindOf, nameOfWrite } from "./sql-text.js";
 
 /** Stands for `local` at the proxy, and for no setting at the database itself. */
 export const IMPLIED = "implied";
@@ -29,6 +33,8 @@ const ROLLBACK = /^\s*(rollback|abort)\b/i;
 const UNWRITTEN = new Set(["idle", "read", "locked"]);
 /** The SQLSTATEs of a write under the setting `closed`. */
 const REFUSALS = new Set(["0A000", "25006"]);
+/** The proxy's error for an unmarked write says this. Its code also stands for other refusals. */
+const NO_XID = "has no XID";
 /** Behind an open cursor, the answer would never come. */
 const ANSWER_MS = 5000;
 
@@ -40,6 +46,7 @@ export interface Statement {
   readonly text: unknown;
   readonly scope: Scope | undefined;
   readonly attempt: Attempt | undefined;
+  readonly sender: Sender;
   /** The value of `accede.xid` that it must run under, or {@link IMPLIED}. */
   readonly setting: string;
   readonly reads: Reads;
@@ -82,6 +89,9 @@ export abstract class Session implements OpenTransaction {
   readonly #statusListeners: (() => void)[] = [];
   /** When the open local transaction began. */
   #beganAt: number | undefined;
+  #openWork: OpenWork | undefined;
+  /** The value of `#beganAt` that belongs to `#openWork`. */
+  #followedBegin: number | undefined;
   readonly #users = new Map<PendingWork, Scope | undefined>();
   /** In the order in which the server gets them. */
   readonly #running = new Set<Statement>();
@@ -100,6 +110,10 @@ export abstract class Session implements OpenTransaction {
 
   get beganAt(): number | undefined {
     return this.#beganAt;
+  }
+
+  get openWork(): OpenWork | undefined {
+    return this.#openWork;
   }
 
   /** Takes the driver's word on whether a local transaction is open. */
@@ -134,6 +148,9 @@ export abstract class Session implements OpenTransaction {
   reportClose(isDeliberate: boolean): void {
     this.#isClosed = true;
     this.reportLoss("a connection was closed in a local transaction");
+    if (!isDeliberate) this.#noteBreak("it was closed");
+    // Otherwise the running statement ends it, and may be a COMMIT.
+    if (this.#running.size === 0) this.#endOpenWork(false);
     this.setStatus(this.#beganAt !== undefined && !isDeliberate && !this.#failed);
   }
 
@@ -141,6 +158,12 @@ export abstract class Session implements OpenTransaction {
   reportCommit(error?: unknown): void {
     const commit = { text: "COMMIT", attempt: this.#lastAttempt };
     for (const scope of this.scopes()) this.#noteResult({ ...commit, scope }, error, true);
+    this.#follow({ ...commit, scope: this.scopes()[0] }, error);
+  }
+
+  /** For a local transaction that the driver has given up past this session. */
+  reportRollback(error: unknown): void {
+    this.#follow({ text: "ROLLBACK" }, error);
   }
 
   async hasWritten(): Promise<boolean> {
@@ -180,6 +203,8 @@ export abstract class Session implements OpenTransaction {
       text,
       scope,
       attempt: currentAttempt(),
+      sender: currentSender(),
+      isRefused: this.#isClosed,
       setting,
       reads: currentReads(),
       asksFirst: isLateRollback || (isCursor && this.#users.size > 0),
@@ -189,6 +214,7 @@ export abstract class Session implements OpenTransaction {
         statement.onEnd?.(error);
         this.followResult?.(typeof text === "string" ? text : "", error, command);
         this.#noteResult(statement, error, !this.isKnownOpen && command !== "ROLLBACK");
+        this.#follow(statement, error, command);
         if (this.#cursor === statement) this.#cursor = undefined;
         if (error) noteFailure(error, this.#beganAt);
         if (statement.setting === "closed" && hasCode(error, REFUSALS))
@@ -322,10 +348,47 @@ export abstract class Session implements OpenTransaction {
     if (!error) {
       if (commits) scope.conflict = undefined;
     } else if (isConflict(error)) {
-      scope.conflict = messageOf(error);
+      scope.conflict =
+        `a local transaction met a conflict (${messageOf(error)}) and was not repeated, so its ` +
+        "work is missing; put it inside retry, or let the error through";
       scope.isRetryable = true;
     } else if (!isRefused && this.mayHaveCommitted(typeof text === "string" ? text : "", error))
       this.noteCommit(scope, statement);
+  }
+
+  /** Applies a statement's result to its local transaction. */
+  #follow(statement: Partial<Statement>, error: unknown, command?: string): void {
+    const { scope, sender = this.#openWork?.opener, isRefused } = statement;
+    const text = typeof statement.text === "string" ? statement.text : "";
+    if (error && messageOf(error).includes(NO_XID)) noteRefusal(sender?.context as Context);
+    if (error && !this.isDirect && (this.#isClosed || isBroken(error))) {
+      this.#noteBreak(messageOf(error));
+      if (scope) noteBrokenStatement(scope, text, !isRefused, messageOf(error));
+    }
+    const kind = this.#openWork && kindOf(text);
+    const isOver = kind === "commit" || kind === "rollback" || this.#isClosed || !this.isKnownOpen;
+    // On MySQL, a BEGIN commits the open transaction.
+    if (isOver || this.#followedBegin !== this.#beganAt) {
+      const isUnknown = kind === "commit" && Boolean(error) && this.mayHaveCommitted(text, error);
+      this.#endOpenWork(error ? isUnknown : command !== "ROLLBACK");
+    }
+    if (isOver || !sender) return;
+    this.#followedBegin = this.#beganAt;
+    // A question would wait behind a cursor, or behind a statement that waits for a lock.
+    const work: OpenWork = (this.#openWork ??= new OpenWork(sender, () =>
+      this.#running.size > 0 ? Promise.resolve(work.hasWritten) : this.hasWritten(),
+    ));
+    work.follow(sender, text, error, command);
+  }
+
+  #endOpenWork(mayHaveCommitted: boolean): void {
+    this.#openWork?.end(mayHaveCommitted);
+    this.#openWork = undefined;
+  }
+
+  #noteBreak(why: string): void {
+    if (this.isDirect || !this.#openWork?.mayHaveWritten) return;
+    for (const scope of this.#users.values()) if (scope) noteBrokenWrite(scope, why);
   }
 
   #use(work: PendingWork | undefined, scope: Scope | undefined): void {

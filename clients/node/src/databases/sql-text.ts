@@ -15,6 +15,14 @@ const WRITE = /^(insert|replace|update|delete|call|load)\b/i;
 const WRITING_WORD = /\b(insert|update|delete|merge|truncate)\b/i;
 const WRITE_AND_TABLE =
   /^(insert|replace|update|delete|merge|truncate)\b(\s+(into|from|table|only|ignore)\b)*(\s+[\w."`]+)?/i;
+const QUERY_OR_CONTROL =
+  /^\(*(select|with|begin|start|commit|end|rollback|savepoint|release|set|show|fetch|close|$)/i;
+const ROW_LOCK = /\bfor\s+(no\s+key\s+)?update\b/gi;
+/** Except for the built-in functions that are commonly called on their own. */
+const FUNCTION_CALL = /\b(?!(now|version|(pg_)?sleep)\()\w+\(/i;
+const FROM_TABLE = /\bfrom\s+(?![\w."]+\()/i;
+const SAVEPOINT =
+  /^(?:savepoint|(rollback)(?:\s+(?:work|transaction))?\s+to(?:\s+savepoint)?)\s+["`]?([^"`\s;]+)/i;
 const QUOTED = /'[^'\\]*(?:\\.[^'\\]*)*'|"[^"\\]*(?:\\.[^"\\]*)*"|`[^`]*`/;
 const INERT = new RegExp(`${QUOTED.source}|${GAP}`, "gs");
 
@@ -101,6 +109,22 @@ export function isOneSelect(text: string): boolean {
 /** Also true for such a word in a comment or a literal. */
 export function mentionsWrite(text: unknown): boolean {
   return typeof text === "string" && WRITING_WORD.test(text);
+}
+
+/**
+ * False for a text that only reads, locks or controls a transaction. The functions in a query of a
+ * table are taken to read, and those that are called on their own to write.
+ */
+export function mayWrite(text: string): boolean {
+  const sql = text.replace(LEADING, "");
+  if (!QUERY_OR_CONTROL.test(sql)) return true;
+  return mentionsWrite(sql.replace(ROW_LOCK, "")) || (!FROM_TABLE.test(sql) && FUNCTION_CALL.test(sql));
+}
+
+/** For a statement that sets a savepoint, or rolls back to one. */
+export function savepointCommandOf(text: string): { name: string; isRollback: boolean } | undefined {
+  const [, rollback, name] = SAVEPOINT.exec(text.replace(LEADING, "")) ?? [];
+  return name ? { name: name.toLowerCase(), isRollback: rollback !== undefined } : undefined;
 }
 
 /** The first words of a statement that begins as a write, such as `DELETE FROM cart`. */

@@ -1,10 +1,18 @@
 import type { Calls } from "../context/coordinator-calls.js";
-import { currentAttempt, currentScope, local, withoutLock } from "../context/current.js";
+import {
+  bound,
+  currentAttempt,
+  currentContext,
+  currentScope,
+  local,
+  withoutLock,
+} from "../context/current.js";
 import { AccedeError, messageOf, warn } from "../context/errors.js";
 import { Outcome, type State, UNDO_WAIT_MS } from "../context/outcome.js";
 import type { Attempt, Hook, Scope } from "../context/scope.js";
 import { defaultCalls } from "../coordinator/client.js";
 import { poller } from "../coordinator/poller.js";
+import { currentSender, openWorkOf } from "../databases/open-work.js";
 
 const MAX_WAITING = 10_000;
 
@@ -16,11 +24,20 @@ const waiting = new Set<Hook>();
  * Runs `hook` inside `local` once the global transaction has committed. Outside a transaction it
  * runs at once, and the returned promise waits for it. An error in it only causes a warning.
  *
+ * Inside a local transaction that has written, the hook is dropped if that or its savepoint rolls
+ * back. Without a global transaction, it then runs after the local commit, and nothing waits for it.
+ *
  * A hook is lost if the process ends first. Use `publish` for what must not be lost.
  */
 export function afterCommit(hook: () => unknown): Promise<void> {
-  const isRegistered = register({ on: Outcome.COMMITTED, run: hook, attempt: currentAttempt() });
-  return isRegistered ? Promise.resolve() : runHook(hook);
+  const entry: Hook = { on: Outcome.COMMITTED, run: hook, attempt: currentAttempt() };
+  // In doubt, the hook follows no local transaction, because a lost hook is worse than a needless one.
+  const [open, another] = openWorkOf(currentSender().context);
+  const followed = open?.takesHooks && !another ? open : undefined;
+  if (register(entry)) followed?.addHook({ onDrop: () => (entry.isDropped = true) });
+  else if (followed) followed.addHook({ onCommit: bound(currentContext(), () => runHook(hook)) });
+  else return runHook(hook);
+  return Promise.resolve();
 }
 
 /** Like {@link afterCommit}, for a rollback. Outside a transaction, `hook` never runs. */
@@ -47,8 +64,8 @@ function register(hook: Hook): boolean {
 
 export async function runHooks(hooks: Hook[], { xid, outcome }: State): Promise<void> {
   for (const hook of hooks) waiting.delete(hook);
-  for (const { on, run, attempt } of hooks) {
-    if (on === outcome && !hasFailed(attempt)) await runHook(run, xid);
+  for (const { on, run, attempt, isDropped } of hooks) {
+    if (on === outcome && !isDropped && !hasFailed(attempt)) await runHook(run, xid);
   }
 }
 

@@ -25,6 +25,7 @@ import {
 } from "../coordinator/client.js";
 import { newScope } from "../coordinator/new-scope.js";
 import { fetchKey, hasKey } from "../coordinator/proofs.js";
+import { checkOlderWork, checkResponse } from "./commit-checks.js";
 import { Key, type KeyOptions } from "./key.js";
 import { admitLateBegin } from "./late-begin.js";
 import { runHooks, runHooksLater } from "./outcome-hooks.js";
@@ -184,14 +185,17 @@ async function runToEnd<T>(scope: Scope, run: (scope: Scope) => Promise<T>, key?
   confineReturnedStream(scope, result);
   const pending = await scope.work.closeAndCheck();
   if (pending === undefined) scope.checkConflict();
-  if (key && (scope.rollbackReason ?? pending) === undefined) {
+  let objection = pending ?? checkResponse(scope, result);
+  // With a key, a repeat of the request completes the work. This runs in the caller's context.
+  if (scope.hasWritten && !key) objection ??= await checkOlderWork(currentContext(), scope.beganAt);
+  if (key && (scope.rollbackReason ?? objection) === undefined) {
     // In a scope of its own, because the work's takes no more writes.
     const storing = newScope(scope.xid, "transaction", scope.deadline);
     storing.calls = scope.calls;
     scope.onEnd(storing.end.bind(storing));
     await awaitIn(storing, () => key.store());
   }
-  const reason = scope.rollbackReason ?? pending;
+  const reason = scope.rollbackReason ?? objection;
   if (reason !== undefined) throw new RolledBackError(scope.xid, "REQUESTED", reason);
   return result;
 }

@@ -73,7 +73,7 @@ export function hookMysql2(connection: Connection): void {
     });
     showQueue(connection);
     wrap(connection, "_addCommandClosedState", (_, args, refuse) => {
-      session.start(undefined, false).end(line.closure() ?? new Error(CLOSED));
+      session.start(textOf(args[0] as Queued), false).end(line.closure() ?? new Error(CLOSED));
       return refuse(...args);
     });
     // The driver calls `close` itself after a fatal error.
@@ -182,10 +182,14 @@ class Line {
   }
 }
 
+function textOf(queued: Queued): string | undefined {
+  return queued.sql ?? queued.statement?.query ?? queued.query;
+}
+
 /** Also makes the command's callback and events run in the context of its caller. */
 function commandOf(queued: Queued, line: Line, session: MysqlSession): Command {
   const context = currentContext();
-  const text = queued.sql ?? queued.statement?.query ?? queued.query;
+  const text = textOf(queued);
   const isPrepare = queued.query !== undefined;
   let report: ((answer: Answer) => void) | undefined;
   let check: Check | undefined;

@@ -224,6 +224,7 @@ export class MysqlSession extends Session {
     if (status !== undefined) this.#autocommits = (status & AUTOCOMMIT) !== 0;
     if (status !== undefined && !this.#isLost) this.setStatus((status & IN_TRANSACTION) !== 0);
     this.#isLost ||= this.beganAt !== undefined && errnoOf(error) === DEADLOCK.errno;
+    if (this.#isLost) this.openWork?.rollBack();
     if (!error) statement.end(undefined, kind.startsWith("rollback") ? "ROLLBACK" : undefined);
   }
 }

@@ -3,12 +3,14 @@ import { once, wrap } from "../../context/hook.js";
 import { notePool } from "../key-database.js";
 import { hookMysql2 } from "../mysql/mysql2-connection.js";
 import { gateOfMysql2 } from "../mysql/mysql2.js";
+import { markBlocks } from "../open-work.js";
 import { acquireHooked, type Gate, gateOf, noteReturn } from "../pools/acquire.js";
-import { gateOfPg, hookClient } from "../postgresql/pg.js";
+import { gateOfPg, hookClient, watchLogins } from "../postgresql/pg.js";
 
 interface Client {
   readonly dialect: string;
   readonly driverName: string;
+  readonly driver?: unknown;
   acquireConnection(): unknown;
   releaseConnection(connection: unknown): unknown;
 }
@@ -29,6 +31,8 @@ export function instrumentKnex<T extends { readonly client: Client }>(knex: T): 
     );
   }
   once(client, () => {
+    if (isPostgres) watchLogins(client.driver);
+    markBlocks((knex as unknown as { context: { transaction: unknown } }).context, "transaction");
     wrap(client, "acquireConnection", (_, args, acquire) =>
       acquireHooked(gateOfKnex(client), () => acquire(...args), isPostgres ? hookClient : hookMysql2),
     );

@@ -4,6 +4,7 @@ import { once, wrap } from "../../context/hook.js";
 import { notePool } from "../key-database.js";
 import { noteBeginning } from "../local-transaction.js";
 import { hookMariaDbPool, withMariaDbPoolSize } from "../mysql/mariadb.js";
+import { markBlocks } from "../open-work.js";
 import { type Gate, passEarly } from "../pools/acquire.js";
 import { hookPoolAndClients } from "../postgresql/pg.js";
 
@@ -88,6 +89,7 @@ export function instrumentPrisma<T extends { $connect(): unknown }>(client: T): 
       }),
     );
     noteTransactions(client);
+    markBlocks(client as T & { $transaction: unknown }, "$transaction");
     notePool(client);
   });
   return client;

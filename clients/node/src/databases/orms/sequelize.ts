@@ -2,6 +2,7 @@ import { once, wrap } from "../../context/hook.js";
 import { notePool } from "../key-database.js";
 import { hookMariaDb } from "../mysql/mariadb.js";
 import { hookMysql2 } from "../mysql/mysql2-connection.js";
+import { markBlocks } from "../open-work.js";
 import {
   acquireHooked,
   type ConnectionHook,
@@ -9,7 +10,7 @@ import {
   gateOf,
   noteReturn,
 } from "../pools/acquire.js";
-import { hookClient } from "../postgresql/pg.js";
+import { hookClient, watchLogins } from "../postgresql/pg.js";
 
 const HOOKS: Partial<Record<string, ConnectionHook>> = {
   postgres: hookClient,
@@ -19,6 +20,7 @@ const HOOKS: Partial<Record<string, ConnectionHook>> = {
 
 interface Sequelize {
   getDialect(): string;
+  readonly transaction: unknown;
   readonly connectionManager: { getConnection(options: never): unknown };
 }
 
@@ -41,6 +43,8 @@ export function instrumentSequelize<T extends Sequelize>(sequelize: T): T {
   const { replication } = (sequelize as { options?: { replication?: unknown } }).options ?? {};
   const manager = sequelize.connectionManager;
   once(manager, () => {
+    if (dialect === "postgres") watchLogins((manager as { lib?: unknown }).lib);
+    markBlocks(sequelize, "transaction");
     wrap(manager, "getConnection", (_, args, get) => {
       const { type, useMaster } = Object(args[0]) as { type?: string; useMaster?: boolean };
       const isRead = Boolean(replication) && type === "SELECT" && !useMaster;

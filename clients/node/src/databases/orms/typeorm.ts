@@ -2,12 +2,14 @@ import { once, wrap } from "../../context/hook.js";
 import { notePool } from "../key-database.js";
 import { hookMysql2 } from "../mysql/mysql2-connection.js";
 import { gateOfMysql2 } from "../mysql/mysql2.js";
+import { markBlocks } from "../open-work.js";
 import { acquireHooked } from "../pools/acquire.js";
-import { hookPoolAndClients, type Pool } from "../postgresql/pg.js";
+import { hookPoolAndClients, type Pool, watchLogins } from "../postgresql/pg.js";
 
 interface DataSource {
   readonly options: { readonly type: string };
   readonly driver: { obtainMasterConnection(): unknown; master?: unknown };
+  readonly manager: { readonly transaction: unknown };
 }
 
 interface MysqlDriver {
@@ -28,6 +30,8 @@ export function instrumentTypeOrm<T extends DataSource>(dataSource: T): T {
     );
   }
   once(driver, () => {
+    if (!isMysql) watchLogins((driver as { postgres?: unknown }).postgres);
+    markBlocks(dataSource.manager, "transaction");
     wrap(driver, "obtainMasterConnection", ({ master }, args, obtain) => {
       if (isMysql) {
         const { pool, poolCluster } = driver as MysqlDriver;

@@ -29,6 +29,8 @@ export interface Route {
   readsCanWait?: boolean;
   /** Whether the login sets `accede.xid`, to `required` or `local`. */
   hasOwnDefault?: boolean;
+  /** Whether a pooler stands in front of the proxy. */
+  isPooled?: boolean;
 }
 
 /** Makes one statement read-only, and leaves nothing behind in the session. */

@@ -21,6 +21,7 @@ import type { Route } from "./bypass.js";
 import { deferQuery, observeQuery, type Query, type Run } from "./pg-query.js";
 import {
   noteParameter,
+  PID_PARAMETER,
   PostgresSession,
   ROUTE_PARAMETERS,
   setsXid,
@@ -33,7 +34,9 @@ interface Client {
   query(text: string): unknown;
 }
 
-type Message = Record<"status" | "parameterName" | "parameterValue", string>;
+type Message = Record<"status" | "parameterName" | "parameterValue", string> & {
+  readonly processID: number;
+};
 
 interface Wired extends Client {
   /** Emits the messages from the server. A client of pg-native has none. */
@@ -114,6 +117,7 @@ function hookPool(pool: Pool, hookItsClients?: () => void): void {
 const sessions = new WeakMap<Client, PostgresSession>();
 const openers = new WeakMap<Client, WeakRef<Scope>>();
 const routes = new WeakMap<Client, Route>();
+const watchedClasses = new WeakSet<Client>();
 
 /** Follows the proxy's announcements. A client that has already logged in must ask for its peer. */
 function routeOf(client: Wired): Route {
@@ -121,12 +125,36 @@ function routeOf(client: Wired): Route {
   if (known) return known;
   const route: Route = { hasOwnDefault: setsXid(client.connectionParameters?.options) };
   routes.set(client, route);
+  let announcedPid: number | undefined;
+  let ownPid: number | undefined;
+  const comparePids = (): void => {
+    route.isPooled = announcedPid !== undefined && ownPid !== undefined && announcedPid !== ownPid;
+  };
+  client.connection?.prependListener("backendKeyData", ({ processID }) => {
+    ownPid = processID >>> 0;
+    comparePids();
+  });
   client.connection?.prependListener("parameterStatus", ({ parameterName, parameterValue }) => {
     if (ROUTE_PARAMETERS.includes(parameterName))
       noteParameter(route, parameterName, parameterValue);
     if (parameterName === WRITTEN_PARAMETER) sessions.get(client)?.noteWritten(parameterValue);
+    if (parameterName !== PID_PARAMETER) return;
+    announcedPid = Number(parameterValue);
+    comparePids();
   });
   return route;
+}
+
+/** Takes the pg module of a library whose connections are hooked only after their login. */
+export function watchLogins(driver: unknown): void {
+  const prototype = (driver as Partial<Module> | undefined)?.Client?.prototype as Client | undefined;
+  // Not with `once`, which would make each client of the process look hooked.
+  if (!prototype || watchedClasses.has(prototype)) return;
+  watchedClasses.add(prototype);
+  wrap(prototype, "connect", (client, args, connect) => {
+    routeOf(client);
+    return connect(...args);
+  });
 }
 
 export function hookClient(target: Client): void {

@@ -34,10 +34,13 @@ interface Connection {
 /** Resolves once the connection has run `first`. */
 export type Leaser = (first: string) => Promise<Lease>;
 
-export function leaserOf(pool: Pool, gate: Gate): Leaser {
+/** Runs that first statement, and may refuse the connection. */
+type Check = (run: () => Query) => Promise<unknown>;
+
+export function leaserOf(pool: Pool, gate: Gate, check: Check): Leaser {
   const reserve = pool.reserve.bind(pool);
-  const lease: Leaser =
-    "stats" in pool ? (first) => byReserving(reserve, first) : (first) => byHolding(pool, first);
+  const lease: Leaser = (first) =>
+    "stats" in pool ? byReserving(reserve, first, check) : byHolding(pool, first, check);
   return (first) =>
     throughGate(gate, async (permit) => {
       // A socket's events keep the context in which it was opened, for as long as it lives.
@@ -57,11 +60,11 @@ export function runOn({ send }: Lease, pool: Sql, text: string): Query {
   return query;
 }
 
-async function byReserving(reserve: Pool["reserve"], first: string): Promise<Lease> {
+async function byReserving(reserve: Pool["reserve"], first: string, check: Check): Promise<Lease> {
   const reserved = await reserve();
   const release = reserved.release.bind(reserved);
   try {
-    await reserved.unsafe(first);
+    await check(() => reserved.unsafe(first));
   } catch (error) {
     release();
     throw error;
@@ -73,7 +76,7 @@ async function byReserving(reserve: Pool["reserve"], first: string): Promise<Lea
  * The `reserve` of version 3 forgets a waiter when a connection closes, and leaks a connection
  * after a failure to connect. So this holds a connection in the way that its `begin` does.
  */
-async function byHolding(pool: Pool, first: string): Promise<Lease> {
+async function byHolding(pool: Pool, first: string, check: Check): Promise<Lease> {
   let connection: Connection | undefined;
   let isIdle = false;
   const hold = Object.assign(() => void (isIdle = true), { release: true });
@@ -96,7 +99,7 @@ async function byHolding(pool: Pool, first: string): Promise<Lease> {
   };
   try {
     // The library skips `onexecute` on a connection whose pipeline is full.
-    while (!connection) await undiverted(pool.unsafe(first, [], { onexecute }));
+    while (!connection) await check(() => undiverted(pool.unsafe(first, [], { onexecute })));
   } catch (error) {
     lease.release();
     throw error;

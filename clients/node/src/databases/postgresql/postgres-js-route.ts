@@ -2,7 +2,9 @@ import type { Peer, Route } from "./bypass.js";
 import type { Pool } from "./postgres-js-lease.js";
 import {
   noteParameter,
+  PID_PARAMETER,
   type PostgresSession,
+  refusePooler,
   ROUTE_PARAMETERS,
   setsXid,
   WRITTEN_PARAMETER,
@@ -18,11 +20,14 @@ export class PoolRoute implements Route {
   peer?: Peer;
   hasLedToPrimary?: boolean;
   readsCanWait?: boolean;
+  isPooled?: boolean;
   readonly hasOwnDefault: boolean;
   readonly sessions: Set<PostgresSession> = new Set();
   /** The sessions whose callback of `sql.begin` has not returned, so that they cannot be committing. */
   readonly midway: WeakSet<PostgresSession> = new WeakSet();
   readonly #unclaimed: string[] = [];
+  /** Those that the proxy has announced, until the pool has been checked for a pooler. */
+  readonly #pids = new Set<number>();
 
   constructor({ parameters, options }: Pool) {
     const login = options?.connection ?? {};
@@ -32,6 +37,9 @@ export class PoolRoute implements Route {
         noteParameter(this, name, value);
       });
     }
+    // The announcements to earlier connections are gone.
+    if (PID_PARAMETER in parameters) this.isPooled = false;
+    observe(parameters, PID_PARAMETER, (pid) => this.isPooled ?? this.#pids.add(Number(pid)));
     observe(parameters, WRITTEN_PARAMETER, (value) => {
       this.#unclaimed.push(value);
       const candidates = [...this.sessions].filter((session) => !this.midway.has(session));
@@ -40,6 +48,16 @@ export class PoolRoute implements Route {
         process.nextTick(this.claimWrites.bind(this), candidates);
       });
     });
+  }
+
+  /** Runs a statement of this package, unless a pooler is in the way. The first result shows that. */
+  async checked(run: () => PromiseLike<unknown[]>): Promise<unknown[]> {
+    refusePooler(this);
+    const result = await run();
+    const pid = (result as { state?: { pid?: number | null } }).state?.pid;
+    this.isPooled ??= this.#pids.size > 0 && pid != null && !this.#pids.has(pid >>> 0);
+    refusePooler(this);
+    return result;
   }
 
   claimWrites(sessions: PostgresSession[]): void {

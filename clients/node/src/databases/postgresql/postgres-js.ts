@@ -5,8 +5,10 @@ import { outcomeCheck } from "../../context/decision-wait.js";
 import { messageOf } from "../../context/errors.js";
 import { once, wrap } from "../../context/hook.js";
 import { CONNECTION_WAIT } from "../../context/pending-work.js";
+import { isBroken, noteBrokenStatement } from "../broken-connection.js";
 import { notePool } from "../key-database.js";
 import { noteBeginning } from "../local-transaction.js";
+import { markBlocks } from "../open-work.js";
 import { type Gate, gateOf, throughGate } from "../pools/acquire.js";
 import type { Permit } from "../pools/gate.js";
 import { currentSetting, type Session, settingStatement } from "../session.js";
@@ -49,8 +51,8 @@ export function instrumentPostgres<T extends { reserve(): unknown; unsafe: unkno
   const pool = sql as unknown as Pool;
   once(pool, () => {
     const gate = gateOf(pool, "postgres.js's pool", pool.options?.max);
-    const leaser = leaserOf(pool, gate);
     const route = new PoolRoute(pool);
+    const leaser = leaserOf(pool, gate, route.checked.bind(route));
     divertAll(pool, poolHandler(pool, leaser, route));
     wrap(pool, "reserve", (_, __, reserve) =>
       tracked(CONNECTION_WAIT, () =>
@@ -64,6 +66,7 @@ export function instrumentPostgres<T extends { reserve(): unknown; unsafe: unkno
       const ended = runTransaction(args, begin, route, gate, canceler?.signal);
       return canceler ? cancelable(ended, canceler) : ended;
     });
+    markBlocks(pool, "begin");
   });
   notePool(pool);
   return sql;
@@ -88,13 +91,14 @@ function divertAll(sql: Sql, route: Handler): void {
 
 /** The pool does not say which connection it hands out, so each use of one starts with a SET. */
 function sessionOn(sql: Sql, route: PoolRoute): PostgresSession {
-  const session = new PostgresSession((text) => undiverted(sql.unsafe(text)), route);
+  const session = new PostgresSession((text) => route.checked(() => undiverted(sql.unsafe(text))), route);
   route.sessions.add(session);
   return session;
 }
 
 function endSession(session: PostgresSession, route: PoolRoute): void {
   route.sessions.delete(session);
+  session.openWork?.end(false);
   session.setStatus(false);
 }
 
@@ -189,7 +193,12 @@ function runAlone(pool: Pool, leaser: Leaser, route: PoolRoute, query: Query): v
     send(session, route, query, lease.send);
     endWait?.();
   };
-  leaser(settingStatement(setting)).then(run).catch(query.reject);
+  const fail = (error: unknown): void => {
+    const scope = currentScope();
+    if (scope && isBroken(error)) noteBrokenStatement(scope, textOf(query), false, messageOf(error));
+    query.reject(error);
+  };
+  leaser(settingStatement(setting)).then(run).catch(fail);
 }
 
 function hookReserved(reserved: Reserved, route: PoolRoute, permit: Permit): Reserved {
@@ -213,6 +222,8 @@ function hookReserved(reserved: Reserved, route: PoolRoute, permit: Permit): Res
 function hookConnection(sql: Sql, session: PostgresSession, route: PoolRoute): void {
   once(sql, () => {
     const { handler } = sql.unsafe("");
+    // The library sends its own savepoint commands past the session.
+    const start = session.openWork?.savepoint;
     noteBeginning(sql, session);
     divertAll(sql, (query) => {
       send(session, route, query, handler);
@@ -227,10 +238,12 @@ function hookConnection(sql: Sql, session: PostgresSession, route: PoolRoute): v
         const isTemplate = Array.isArray(args[0]);
         const template: Callback = (inner) => Reflect.apply(inner as never, undefined, args);
         const given = isTemplate ? [template] : args;
+        const savepoint = session.openWork?.savepoint;
         const nested = session.whenIdle(() =>
           nest(...given.with(-1, hooked(given.at(-1) as Callback))),
         );
         return (nested as Promise<unknown>).catch((error: unknown) => {
+          session.openWork?.rollBack(savepoint);
           session.reportLoss(`a savepoint was rolled back: ${messageOf(error)}`);
           throw error;
         });
@@ -238,6 +251,7 @@ function hookConnection(sql: Sql, session: PostgresSession, route: PoolRoute): v
     }
     if (!sql.rollback) return;
     wrap(sql, "rollback", (_, args, rollBack) => {
+      session.openWork?.rollBack(start);
       session.reportLoss("a local transaction was rolled back");
       return rollBack(...args);
     });
@@ -291,7 +305,8 @@ function runTransaction(
       return result;
     })
     .catch((error: unknown) => {
-      committing?.reportCommit(error);
+      if (committing) committing.reportCommit(error);
+      else session?.reportRollback(error);
       endWait?.(error);
       session?.reportLoss(`a local transaction failed: ${messageOf(error)}`);
       throw error;

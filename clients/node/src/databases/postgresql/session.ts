@@ -1,4 +1,5 @@
 import { noteCommittedWrite } from "../../context/attempts.js";
+import { AccedeError } from "../../context/errors.js";
 import type { Scope } from "../../context/scope.js";
 import { type Delivery, IMPLIED, Session, type Statement } from "../session.js";
 import { isOneSelect, kindOf, postgresKindOf } from "../sql-text.js";
@@ -24,6 +25,8 @@ export const ROUTE_PARAMETERS: readonly string[] = [
 const READS = `SELECT current_setting('${READS_PARAMETER}', true)`;
 /** Has the value `XID N` before the result of each local commit that has added writes to the XID. */
 export const WRITTEN_PARAMETER = "accede.written";
+/** The process id of the proxy's cancel key. A pooler passes this on, but makes up its own key. */
+export const PID_PARAMETER = "accede.pid";
 const STATE_WITHOUT_PROXY =
   "SELECT CASE WHEN pg_current_xact_id_if_assigned() IS NULL THEN 'read' ELSE 'written' END";
 
@@ -55,6 +58,7 @@ export class PostgresSession extends Session {
   /** Whether the statement can be sent right now. Otherwise, pass it to `enqueue`. */
   isReadyFor({ setting, reads, asksFirst }: Statement): boolean {
     const route = this.#route;
+    if (route.isPooled) return false;
     const needsNoCheck =
       route.peer === "proxy" || setting === "" || (setting === IMPLIED && isDirect(route));
     const wanted = route.readsCanWait === false ? "wait" : reads;
@@ -114,6 +118,9 @@ export class PostgresSession extends Session {
   protected async deliver(statement: Statement, delivery: Delivery): Promise<void> {
     const { setting, reads, text, scope } = statement;
     const route = this.#route;
+    // A library may have sent a BEGIN past this session, and needs its connection back.
+    if (route.isPooled && kindOf(String(text)) === "rollback") return delivery.send();
+    refusePooler(route);
     const lacksReads = reads === "nowait" && route.readsCanWait === undefined;
     const needsCheck = lacksReads || isDirect(route) || (!route.peer && setting !== "");
     const kind = needsCheck ? postgresKindOf(text) : undefined;
@@ -161,6 +168,15 @@ export function noteParameter(route: Route, parameter: string, value: string): v
   }
   route.peer ??= "proxy";
   route.readsCanWait ||= parameter === READS_PARAMETER;
+}
+
+export function refusePooler({ isPooled }: Route): void {
+  if (!isPooled) return;
+  throw new AccedeError(
+    "this connection reaches accede proxy through a pooler, whose clients would inherit each " +
+      "other's XIDs; connect the service to the proxy, and put the pooler behind it with " +
+      "--behind-pooler",
+  );
 }
 
 /** PostgreSQL itself gets only `local`, so that the capture refuses a write that cannot wait. */
