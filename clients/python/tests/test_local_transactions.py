@@ -1,7 +1,9 @@
 """A local transaction around a global one or a commit hook, and a connection that breaks in one."""
 
 import asyncio
+import functools
 import os
+import select
 import threading
 from contextlib import suppress
 from typing import Annotated
@@ -155,37 +157,57 @@ def test_a_hook_outlasts_a_commit_on_the_drivers_own_connection(driver):
     engine.dispose()
 
 
-def break_connection(connection):
-    if connection.dialect.name == "mysql":
-        kill(connection.info["session"])
+def session_of(connection):
+    question = "connection_id()" if connection.dialect.name == "mysql" else "pg_backend_pid()"
+    return connection.scalar(text(f"SELECT {question}"))
+
+
+def end_session(engine, session):
+    if engine.name == "mysql":
+        kill(session)
     else:
-        direct("SELECT pg_terminate_backend(%s, 60000)", connection.info["session"])
+        direct("SELECT pg_terminate_backend(%s, 60000)", session)
 
 
 @on_all_drivers
-def test_a_broken_connection_prevents_the_commit_only_if_it_loses_a_write(engine, prefix):
-    question = "connection_id()" if engine.name == "mysql" else "pg_backend_pid()"
-
-    def run(before, after):
+def test_a_broken_connection_prevents_the_commit_only_after_a_write(engine, prefix):
+    def break_after(statement):
         with suppress(DBAPIError), engine.connect() as connection:
-            # Under another setting, so that the next statement fails before it is sent.
-            with accede.local():
-                connection.info["session"] = connection.scalar(text(f"SELECT {question}"))
-                connection.commit()
-            if before:
-                connection.execute(text(before))
-            break_connection(connection)
-            connection.execute(text(after))
-            connection.commit()
+            connection.execute(text(statement))
+            end_session(engine, session_of(connection))
+            connection.execute(text("SELECT 1"))
 
     with accede.transaction("test"):
-        run(None, "SELECT 1")
+        break_after("SELECT count(*) FROM customer")
     with refused("lost its connection|broke"), accede.transaction("test"):
-        run(insert(unique()), "SELECT 1")
+        break_after(insert(prefix))
+
+
+SOCKETS = {
+    "psycopg": lambda driver: driver,
+    "asyncpg": lambda driver: driver._transport.get_extra_info("socket"),
+    "pymysql": lambda driver: driver._sock,
+}
+
+
+@functools.partial(on_every_driver, drivers=list(SOCKETS))
+def test_a_write_that_finds_its_connection_stale_must_be_repeated(engine, prefix):
+    def write_on_stale_connection():
+        with suppress(DBAPIError), engine.connect() as connection:
+            # Under another setting, so that the package's own SET is the first to fail.
+            with accede.local():
+                session = session_of(connection)
+                connection.commit()
+            end_session(engine, session)
+            # Until the proxy has noticed, it would answer the SET.
+            socket = SOCKETS[engine.driver](connection.connection.driver_connection)
+            assert select.select([socket], [], [], 60)[0]
+            connection.execute(text(insert(prefix)))
+
     with refused("without repeating"), accede.transaction("test"):
-        run(None, insert(unique()))
+        write_on_stale_connection()
     with accede.transaction("test"):
-        run(None, insert(prefix))
+        write_on_stale_connection()
         with engine.begin() as connection:
             connection.execute(text(insert(prefix)))
 

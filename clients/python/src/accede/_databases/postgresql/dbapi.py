@@ -12,6 +12,7 @@ from ..._coordinator.late_work import learn_decision
 from ..batches import batch
 from ..bypass import guard_for
 from ..connection import ENDING, LIBPQ_STATES, UNKNOWN, Link, Query, State, links
+from ..errors import is_outage
 
 _STATEMENTS = ("execute", "executemany", "callproc", "copy_expert", "copy_from", "copy_to")
 _FETCHES = ("fetchone", "fetchmany", "fetchall", "scroll", "__next__")
@@ -93,6 +94,12 @@ class DbApiLink(Link):
     def start_ending(self, commits: bool, statement: object = None) -> None:
         super().start_ending(commits, statement)
         self._has_begun = False
+
+    def stop(self, error: BaseException | None) -> None:
+        # The ORM discards a broken connection without a rollback.
+        if error is not None and is_outage(error):
+            self._has_begun = False
+        super().stop(error)
 
     def run(self, statement: Callable[..., Any], *args: Any, **kwargs: Any) -> Any:
         text = _text_of(statement, [*args, *kwargs.values()])
