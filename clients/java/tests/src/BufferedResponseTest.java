@@ -146,7 +146,12 @@ class BufferedResponseTest {
     @ParameterizedTest
     @MethodSource("successes")
     void heldResponseArrivesAsItWouldWithoutAnXid(Handler respond) throws Exception {
-        var held = post(respond);
+        var held = post((request, response) -> {
+            // A redirect before any write is refused.
+            rows.insert("kept");
+            respond.handle(request, response);
+        });
+        handler = respond;
         var plain = CLIENT.send(HttpRequest.newBuilder(CONTAINER.url("/unfiltered/")).build(), BodyHandlers.ofString());
         assertEquals(plain.statusCode(), held.statusCode());
         assertEquals(plain.headers().firstValue("location"), held.headers().firstValue("location"));

@@ -85,7 +85,11 @@ class BypassTest {
     }
 
     @AfterEach
-    void close() {
+    void close() throws SQLException {
+        // Otherwise its local transaction would count as open in this thread during later tests.
+        if (connection != null) {
+            connection.close();
+        }
         pool.close();
     }
 

@@ -93,7 +93,7 @@ class DefaultsTest {
     }
 
     @Test
-    void eachCallThatMayWriteHasANewIdThatItsSuccessMustEcho() throws Exception {
+    void eachCallHasANewIdThatItsSuccessMustEchoIfItMayWrite() throws Exception {
         var client = new XidHttpClient(PLAIN);
         try (var peer = new Peer()) {
             ACCEDE.transaction("calls", () -> {
@@ -101,9 +101,9 @@ class DefaultsTest {
                 client.sendAsync(sent, BodyHandlers.discarding()).get();
                 post(XidHttpClient.lenient(PLAIN), peer.url("200"));
                 post(new XidHttpClient(client), peer.url("200"));
-                client.send(request("GET", peer.url("200")), BodyHandlers.discarding());
+                client.send(request("GET", peer.url("unechoed")), BodyHandlers.discarding());
             });
-            assertTrue(String.join(" ", peer.callIds).matches("([0-9a-f]{16} ){4}"), peer.callIds::toString);
+            assertTrue(String.join(" ", peer.callIds).matches("([0-9a-f]{16} ?){5}"), peer.callIds::toString);
             assertEquals(5, Set.copyOf(peer.callIds).size());
             Support.assertRollsBack("upgrade the called service's package",
                     () -> assertThrows(IllegalStateException.class, () -> post(client, peer.url("unechoed"))));

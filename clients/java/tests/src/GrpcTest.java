@@ -43,6 +43,7 @@ import java.util.List;
 import java.util.Map;
 import java.util.Scanner;
 import java.util.concurrent.Callable;
+import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CountDownLatch;
 import java.util.concurrent.Future;
 import java.util.concurrent.LinkedBlockingQueue;
@@ -169,6 +170,43 @@ class GrpcTest {
         XidContext.local(() -> call(STRICT, "local"));
         failure(STRICT, "lost");
         rows.expect("local");
+    }
+
+    @Test
+    void refusedWriteOfACallWithoutItsXidIsMarked() throws Exception {
+        serve(new XidServerInterceptor(), (how, response) -> {
+            if (how.equals("throws")) {
+                rows.insert(how);
+            } else if (how.equals("catches")) {
+                assertThrows(SQLException.class, () -> rows.insert(how));
+            }
+            respond(response, "ok");
+        });
+        var mark = Metadata.Key.of("x-accede-rollback-only", Metadata.ASCII_STRING_MARSHALLER);
+        var headers = new AtomicReference<Metadata>();
+        var trailers = new AtomicReference<Metadata>();
+        Channel capturing = ClientInterceptors.intercept(through(STRICT),
+                MetadataUtils.newCaptureMetadataInterceptor(headers, trailers));
+        ClientCalls.blockingUnaryCall(capturing, UNARY, CallOptions.DEFAULT, "reads");
+        assertFalse(trailers.get().containsKey(mark));
+        ClientCalls.blockingUnaryCall(capturing, UNARY, CallOptions.DEFAULT, "catches");
+        assertTrue(trailers.get().containsKey(mark));
+        assertThrows(StatusRuntimeException.class,
+                () -> ClientCalls.blockingUnaryCall(capturing, UNARY, CallOptions.DEFAULT, "throws"));
+        assertTrue(headers.get().containsKey(mark));
+    }
+
+    @Test
+    void transactionThatWritesAndSetsAnErrorStatusRollsBack() throws Exception {
+        var outcome = new CompletableFuture<Object>();
+        serve(new XidServerInterceptor(), (name, response) -> outcome.completeAsync(
+                () -> Support.assertRolledBack("the status NOT_FOUND", () -> Support.ACCEDE.transaction("sets", () -> {
+                    rows.insert(name);
+                    response.onError(Status.NOT_FOUND.asException());
+                })), Runnable::run));
+        assertEquals(Status.Code.NOT_FOUND, XidContext.local(() -> failure(STRICT, "undone")).getCode());
+        outcome.get();
+        rows.expect();
     }
 
     @Test

@@ -56,6 +56,7 @@ class RepeatedCallsTest {
             RUNS.incrementAndGet();
             switch (request.getPathInfo().substring(1)) {
                 case "writes" -> write();
+                case "hooks" -> hook();
                 case "passes-on" -> passOn(request, response);
                 case "marks" -> XidContext.rollBackOnly("asked");
                 case "throws" -> throw new IllegalStateException("sold out");
@@ -64,8 +65,13 @@ class RepeatedCallsTest {
                 case "completes" -> request.startAsync().start(() -> request.getAsyncContext().complete());
                 case "times-out" -> request.startAsync().setTimeout(1);
                 case "errs" -> response.sendError(404);
-                case "303", "307" -> response.sendRedirect("/any/reads",
-                        Integer.parseInt(request.getPathInfo().substring(1)));
+                case "303" -> {
+                    hook();
+                    response.sendRedirect("/any/hooks", 303);
+                }
+                case "307" -> response.sendRedirect("/any/reads", 307);
+                case "login" -> response.sendRedirect("/any/reads");
+                case "declines" -> decline(response);
                 case "hooks-in-a-stream" -> {
                     response.setContentType("text/event-stream");
                     response.flushBuffer();
@@ -87,6 +93,20 @@ class RepeatedCallsTest {
             var answer = HTTP.sendAsync(passed.build(), BodyHandlers.discarding()).join();
             response.setStatus(answer.statusCode());
             answer.headers().map().forEach((name, values) -> response.setHeader(name, values.get(0)));
+        }
+
+        private static void decline(HttpServletResponse response) {
+            response.setStatus(404);
+            Support.ACCEDE.transaction("follows the status", Service::hook);
+            Support.assertRolledBack("responded with the status 402", () -> Support.ACCEDE.transaction("sets", () -> {
+                hook();
+                response.setStatus(402);
+            }));
+        }
+
+        /** It counts as a write, but leaves no row. */
+        private static void hook() {
+            XidContext.afterCommit(() -> { });
         }
 
         private static void write() throws ServletException {
@@ -191,5 +211,27 @@ class RepeatedCallsTest {
         assertEquals(200, Support.ACCEDE.transaction("redirected", () -> new XidHttpClient(HTTP)
                 .send(request("POST", route).build(), BodyHandlers.ofString())).statusCode());
         assertEquals(2, RUNS.get());
+    }
+
+    @Test
+    void redirectBeforeAnyWriteIsNoSuccess() {
+        var client = new XidHttpClient(HTTP);
+        Support.assertRollsBack("status 424", () -> Support.assertContains("as to a login page",
+                client.send(request("POST", "login").build(), BodyHandlers.ofString()).body()));
+        // As by a gateway, to a page that confirms the XID.
+        var outside = HttpRequest.newBuilder(CONTAINER.url("/unfiltered/login")).POST(BodyPublishers.noBody());
+        Support.assertFailsInTransaction("without confirming",
+                () -> client.send(outside.build(), BodyHandlers.ofString()));
+    }
+
+    @Test
+    void errorStatusCountsOnlyIfTheTransactionHasSetIt() throws Exception {
+        assertEquals(402, HTTP.send(request("POST", "declines").build(), BodyHandlers.ofString()).statusCode());
+    }
+
+    @Test
+    void getThatHasWrittenNeedsThePermit() {
+        RELAY.failing.put("Calls/Start", 404);
+        Support.rollBack(() -> assertRefused(send("GET", "writes", id)));
     }
 }

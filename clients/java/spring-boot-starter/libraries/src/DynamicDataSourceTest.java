@@ -126,6 +126,16 @@ class DynamicDataSourceTest {
     }
 
     @Test
+    void hookWithoutAnXidWritesAfterDsTransactionalHasCommitted() throws Exception {
+        XidContext.local(() -> store.locally(() -> {
+            add("a");
+            XidContext.afterCommit(() -> add("b"));
+            assertEquals(1, count("product"));
+        }));
+        expect("a b", 0);
+    }
+
+    @Test
     void nestedDsTransactionalTakesBackOnlyItsOwnWrites() throws Exception {
         store.globally(() -> {
             add("kept");

@@ -86,7 +86,7 @@ class CallIdsStarterTest {
     }
 
     @Test
-    void eachCallThatMayWriteHasANewIdThatItsSuccessMustEcho() {
+    void eachCallHasANewIdThatItsSuccessMustEchoIfItMayWrite() {
         var threeHooks = restWith(new StrictInterceptor(404));
         threeHooks.setRequestFactory(new JdkClientHttpRequestFactory(new XidHttpClient(HttpClient.newHttpClient())));
         for (var client : List.<BiConsumer<HttpMethod, String>>of(
@@ -97,8 +97,9 @@ class CallIdsStarterTest {
             peer.callIds.clear();
             Support.ACCEDE.transaction("calls", () -> List.of(HttpMethod.POST, HttpMethod.POST, HttpMethod.GET)
                     .forEach(method -> client.accept(method, "200")));
-            assertTrue(String.join(" ", peer.callIds).matches("([0-9a-f]{16} ){2}"), peer.callIds::toString);
+            assertTrue(String.join(" ", peer.callIds).matches("([0-9a-f]{16} ?){3}"), peer.callIds::toString);
             assertEquals(3, Set.copyOf(peer.callIds).size());
+            Support.ACCEDE.transaction("reads", () -> client.accept(HttpMethod.GET, "unechoed"));
             Support.assertRollsBack("upgrade the called service's package",
                     () -> assertThrows(Exception.class, () -> client.accept(HttpMethod.POST, "unechoed")));
         }

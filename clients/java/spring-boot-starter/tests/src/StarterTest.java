@@ -1,3 +1,4 @@
+import static org.junit.jupiter.api.Assertions.assertDoesNotThrow;
 import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertFalse;
 import static org.junit.jupiter.api.Assertions.assertNull;
@@ -47,9 +48,12 @@ import org.springframework.context.ConfigurableApplicationContext;
 import org.springframework.dao.DataAccessException;
 import org.springframework.dao.DuplicateKeyException;
 import org.springframework.http.HttpMethod;
+import org.springframework.http.ProblemDetail;
 import org.springframework.http.RequestEntity;
+import org.springframework.http.ResponseEntity;
 import org.springframework.http.client.support.HttpRequestWrapper;
 import org.springframework.jdbc.core.JdbcTemplate;
+import org.springframework.jdbc.datasource.DataSourceTransactionManager;
 import org.springframework.orm.jpa.EntityManagerHolder;
 import org.springframework.samples.Reminder;
 import org.springframework.transaction.interceptor.TransactionAspectSupport;
@@ -60,6 +64,7 @@ import org.springframework.web.client.RestClient;
 import org.springframework.web.client.RestClientResponseException;
 import org.springframework.web.client.RestTemplate;
 import org.springframework.web.reactive.function.client.WebClient;
+import org.springframework.web.servlet.function.ServerResponse;
 import reactor.core.publisher.Mono;
 import reactor.core.scheduler.Schedulers;
 import shop.Customer;
@@ -198,7 +203,7 @@ class StarterTest {
     }
 
     @Test
-    void exceptionHandlerCannotTurnAFailureIntoASuccess() throws Exception {
+    void exceptionHandlerCannotTurnAFailureAfterAWriteIntoASuccess() throws Exception {
         String url = "http://127.0.0.1:" + app.getEnvironment().getProperty("local.server.port") + "/fail/{status}";
         UnaryOperator<String> client =
                 status -> app.getBean(RestTemplate.class).postForObject(url, null, String.class, status);
@@ -211,6 +216,73 @@ class StarterTest {
                 .target(Stock.class, url.replace("/{status}", ""));
         Support.assertRollsBack("status 424", () -> assertEquals("sorry",
                 assertThrows(FeignException.class, () -> feign.take("200")).contentUTF8()));
+    }
+
+    @Test
+    void returnedErrorResponseRollsBackUnlessAnotherServiceHasSentIt() throws Exception {
+        for (Object own : List.of(ResponseEntity.notFound().build(), ProblemDetail.forStatus(402),
+                ServerResponse.badRequest().build(),
+                CompletableFuture.completedFuture(ResponseEntity.badRequest().build()))) {
+            Support.assertRolledBack("responded with the status 40", () -> Support.ACCEDE.transaction("returns", () -> {
+                insert("undone");
+                return own;
+            }));
+        }
+        Support.ACCEDE.transaction("passes on", () -> {
+            insert("kept");
+            Support.ACCEDE.transaction("only reads", () -> ResponseEntity.notFound().build());
+            return app.getBean(RestClient.class).get().uri(PEER.url("404")).retrieve()
+                    .onStatus(status -> true, (request, response) -> { }).toBodilessEntity();
+        });
+        rows.expect("kept");
+    }
+
+    @ParameterizedTest
+    @MethodSource("clients")
+    void requestWithoutItsXidPassesOnTheMarkOfItsCall(UnaryOperator<String> client) {
+        app.getBean(Desk.class).next(() -> assertThrows(RuntimeException.class, () -> client.apply("marked")));
+        String url = "http://127.0.0.1:" + app.getEnvironment().getProperty("local.server.port") + "/desk";
+        var response = new RestTemplate()
+                .exchange(RequestEntity.post(url).header("x-accede-context", "none").build(), Void.class);
+        assertEquals("1", response.getHeaders().getFirst("x-accede-rollback-only"));
+    }
+
+    @Test
+    void olderUnflushedChangePreventsACommitInAnyThread() throws Exception {
+        Callable<String> order = () -> Support.assertRolledBack("began before the global one",
+                () -> Support.ACCEDE.transaction("order", () -> XidContext.afterCommit(() -> heard.add("order"))));
+        XidContext.job(() -> inLocalTransaction(() -> {
+            save("older");
+            assertDoesNotThrow(order::call);
+            assertDoesNotThrow(() -> orders.later(order).get());
+        }));
+        rows.expect("older");
+    }
+
+    @Test
+    void hookWithoutAnXidWritesAfterTheCommitOfEachTransactionManager() throws Exception {
+        var jdbc = new TransactionTemplate(new DataSourceTransactionManager(app.getBean(DataSource.class)));
+        var pool = app.getBean(DataSource.class).unwrap(HikariDataSource.class).getHikariPoolMXBean();
+        Action<RuntimeException> counting = () -> heard.add("connections: " + pool.getActiveConnections());
+        XidContext.local(() -> {
+            inLocalTransaction(() -> {
+                save("jpa");
+                XidContext.afterCommit(() -> inLocalTransaction(() -> {
+                    save("jpa hook");
+                    counting.run();
+                }));
+                assertEquals(List.of(), heard);
+            });
+            jdbc.executeWithoutResult(outer -> {
+                insert("jdbc");
+                XidContext.afterCommit(() -> jdbc.executeWithoutResult(inner -> {
+                    insert("jdbc hook");
+                    counting.run();
+                }));
+            });
+        });
+        assertEquals(List.of("connections: 1", "connections: 1"), heard);
+        rows.expect("jpa", "jpa hook", "jdbc", "jdbc hook");
     }
 
     @Test

@@ -18,6 +18,8 @@ public class Kiosk extends WebMvcConfigurationSupport {
     static class Window {
         @PostMapping("/fail")
         void fail() {
+            // That counts as a write.
+            XidContext.afterCommit(() -> { });
             throw new IllegalStateException();
         }
 

@@ -4,9 +4,11 @@ package scenarios;
 import accede.Accede;
 import java.nio.charset.StandardCharsets;
 import org.springframework.context.ApplicationEventPublisher;
+import org.springframework.http.ResponseEntity;
 import org.springframework.transaction.annotation.Propagation;
 import org.springframework.transaction.annotation.Transactional;
 import org.springframework.transaction.event.TransactionalEventListener;
+import org.springframework.web.bind.annotation.ExceptionHandler;
 import org.springframework.web.bind.annotation.GetMapping;
 import org.springframework.web.bind.annotation.PostMapping;
 import org.springframework.web.bind.annotation.RestController;
@@ -17,6 +19,10 @@ import org.springframework.web.servlet.mvc.method.annotation.StreamingResponseBo
 @RestController
 class Routes {
     record Saved(String id) {
+    }
+
+    private static final class Forgiven extends RuntimeException {
+        private static final long serialVersionUID = 1;
     }
 
     private final Accede accede;
@@ -48,6 +54,31 @@ class Routes {
             entries.save(new Entry(id));
             client.post().uri(url).retrieve().toBodilessEntity();
         });
+    }
+
+    @PostMapping("/decline")
+    ResponseEntity<Void> decline(String id) {
+        return accede.transaction("decline", () -> {
+            saveIfGiven(id);
+            return ResponseEntity.status(402).build();
+        });
+    }
+
+    @PostMapping("/forgiven")
+    void forgiven(String id) {
+        saveIfGiven(id);
+        throw new Forgiven();
+    }
+
+    @ExceptionHandler(Forgiven.class)
+    String forgive() {
+        return "forgiven";
+    }
+
+    private void saveIfGiven(String id) {
+        if (id != null) {
+            entries.save(new Entry(id));
+        }
     }
 
     @PostMapping("/hook")

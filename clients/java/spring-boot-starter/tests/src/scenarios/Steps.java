@@ -11,10 +11,13 @@ import accede.Step;
 import accede.Verifier;
 import accede.Xid;
 import accede.XidContext;
+import jakarta.persistence.EntityManager;
 import jakarta.servlet.http.HttpServletRequest;
+import java.net.URI;
 import java.nio.charset.StandardCharsets;
 import java.sql.Connection;
 import java.sql.SQLException;
+import java.sql.Savepoint;
 import java.time.Duration;
 import java.util.ArrayList;
 import java.util.List;
@@ -30,6 +33,7 @@ import org.springframework.http.client.SimpleClientHttpRequestFactory;
 import org.springframework.jdbc.core.ConnectionCallback;
 import org.springframework.jdbc.core.JdbcTemplate;
 import org.springframework.transaction.support.TransactionTemplate;
+import org.springframework.web.bind.annotation.GetMapping;
 import org.springframework.web.bind.annotation.RequestBody;
 import org.springframework.web.bind.annotation.RequestMapping;
 import org.springframework.web.bind.annotation.RestController;
@@ -44,6 +48,7 @@ class Steps {
     private final Verifier verifier = new Verifier(System.getenv("WEBHOOK_SECRET"));
     private final Accede accede;
     private final Entries entries;
+    private final EntityManager session;
     private final DataSource source;
     private final JdbcTemplate jdbc;
     private final TransactionTemplate local;
@@ -54,10 +59,11 @@ class Steps {
     private final RestClient plainClient =
             RestClient.builder().requestFactory(new SimpleClientHttpRequestFactory()).build();
 
-    Steps(Accede accede, Entries entries, DataSource source, TransactionTemplate local, RestClient.Builder client,
-            Provider provider, Background background) {
+    Steps(Accede accede, Entries entries, EntityManager session, DataSource source, TransactionTemplate local,
+            RestClient.Builder client, Provider provider, Background background) {
         this.accede = accede;
         this.entries = entries;
+        this.session = session;
         this.source = source;
         this.jdbc = new JdbcTemplate(source);
         this.local = local;
@@ -72,11 +78,20 @@ class Steps {
                 JsonParserFactory.getJsonParser().parseList(new String(body, StandardCharsets.UTF_8)));
     }
 
+    @GetMapping("/run")
+    ResponseEntity<Map<String, ?>> runQuery(String steps, HttpServletRequest request) {
+        return run(steps.getBytes(StandardCharsets.UTF_8), request);
+    }
+
     private ResponseEntity<Map<String, ?>> respond(SignedRequest request, Object steps) {
         var run = new Run(request);
         try {
             run.all(steps);
-            return ResponseEntity.status(run.status).body(Map.of("notes", run.notes));
+            var response = ResponseEntity.status(run.status);
+            if (run.status / 100 == 3) {
+                response.location(URI.create("/health"));
+            }
+            return response.body(Map.of("notes", run.notes));
         } catch (Exception error) {
             return ResponseEntity.internalServerError().body(Map.of("notes", run.notes, "error", name(error)));
         } finally {
@@ -87,6 +102,10 @@ class Steps {
     private void report(String url, Map<String, ?> body) {
         // As bytes, because the runner cannot read a body without a length.
         plainClient.post().uri(url).body(JsonMapper.shared().writeValueAsBytes(body)).retrieve().toBodilessEntity();
+    }
+
+    private static String json(Object steps) {
+        return JsonMapper.shared().writeValueAsString(steps);
     }
 
     private static String name(Throwable error) {
@@ -111,6 +130,7 @@ class Steps {
         private final List<Connection> pending = new ArrayList<>();
         private final SignedRequest request;
         private int status = 200;
+        private boolean isAtomic;
 
         Run(SignedRequest request) {
             this.request = request;
@@ -135,6 +155,10 @@ class Steps {
                 case "receive" -> notes.add(inTransaction(db -> receive(db, id)));
                 case "call" -> send(client.post().uri(id), step.get(2));
                 case "put" -> send(client.put().uri(id), step.get(2));
+                case "get" -> check(client.get().uri(id + "?steps={steps}", json(step.get(2))).retrieve());
+                case "plain" -> plainClient.post().uri(id).body(json(step.get(2)).getBytes(StandardCharsets.UTF_8))
+                        .exchange((sent, response) -> response.getStatusCode());
+                case "atomic" -> atomic(first);
                 case "respond" -> status = ((Number) first).intValue();
                 case "after_commit" -> XidContext.afterCommit(() -> entries.save(new Entry(id)));
                 case "after_rollback" -> XidContext.afterRollback(() -> entries.save(new Entry(id)));
@@ -161,8 +185,45 @@ class Steps {
         }
 
         private void send(RestClient.RequestBodySpec call, Object steps) {
-            call.contentType(MediaType.APPLICATION_JSON).body(steps).retrieve()
-                    .onStatus(code -> code.value() == 404, (sent, response) -> { }).toBodilessEntity();
+            check(call.contentType(MediaType.APPLICATION_JSON).body(steps).retrieve());
+        }
+
+        private void check(RestClient.ResponseSpec call) {
+            call.onStatus(code -> code.value() == 404, (sent, response) -> { }).toBodilessEntity();
+        }
+
+        private void atomic(Object steps) throws Exception {
+            if (isAtomic) {
+                inSavepoint(steps);
+                return;
+            }
+            var transaction = local.getTransactionManager().getTransaction(local);
+            isAtomic = true;
+            try {
+                all(steps);
+            } catch (Exception error) {
+                local.getTransactionManager().rollback(transaction);
+                throw error;
+            } finally {
+                isAtomic = false;
+            }
+            local.getTransactionManager().commit(transaction);
+        }
+
+        /** JPA has no savepoints, so its session must be flushed before one, and cleared after its rollback. */
+        private void inSavepoint(Object steps) throws Exception {
+            entries.flush();
+            Savepoint savepoint = jdbc.execute((ConnectionCallback<Savepoint>) Connection::setSavepoint);
+            try {
+                all(steps);
+            } catch (Exception error) {
+                session.clear();
+                inTransaction(connection -> {
+                    connection.rollback(savepoint);
+                    return null;
+                });
+                throw error;
+            }
         }
 
         private void keyed(Key<String> key, String result, Object steps) throws Exception {

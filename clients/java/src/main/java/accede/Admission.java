@@ -31,16 +31,16 @@ record Admission(boolean isStrict, boolean isLocalByDefault, Accede client) {
         if (isStrict && !isSafeMethod) {
             if (mayBeCallback && Headers.isCallback(headers)) {
                 // Only the actions' handler checks the signature, so any other route must not write as local.
-                return Scope.ofUnmarkedRequest(false);
+                return Scope.ofUnmarkedRequest();
             }
             throw new IllegalArgumentException("this service requires a transaction, and the request has no header "
                     + Xid.HEADER + "; nothing was done. Make the call inside a transaction, with a client that sends"
                     + " the header");
         }
         if (Headers.hasNoContext(headers)) {
-            return Scope.ofUnmarkedRequest(!isSafeMethod);
+            return Scope.ofLostRequest(!isSafeMethod);
         }
-        return isLocalByDefault ? Scope.ofOrdinaryRequest(client, isSafeMethod) : Scope.ofUnmarkedRequest(false);
+        return isLocalByDefault ? Scope.ofOrdinaryRequest(client, isSafeMethod) : Scope.ofUnmarkedRequest();
     }
 
     /** Whether {@link #admit} has to wait for the coordinator. */
@@ -54,8 +54,11 @@ record Admission(boolean isStrict, boolean isLocalByDefault, Accede client) {
 
     /** Returns the scope of the container's work around a request, such as its error page, which joins nothing. */
     Scope around(Function<String, List<String>> headers, boolean isSafeMethod) {
+        if (Headers.hasLostXid(headers)) {
+            return Scope.ofLostRequest(false);
+        }
         if (!isLocalByDefault || Headers.hasNoContext(headers)) {
-            return Scope.ofUnmarkedRequest(false);
+            return Scope.ofUnmarkedRequest();
         }
         // The transaction of a request cannot be decided before its response, so reads must not wait for it.
         return Scope.ofOrdinaryRequest(client, isSafeMethod || Headers.hasXid(headers));

@@ -8,6 +8,7 @@ import jakarta.servlet.ServletRequestWrapper;
 import jakarta.servlet.ServletResponse;
 import jakarta.servlet.http.HttpServletRequest;
 import jakarta.servlet.http.HttpServletRequestWrapper;
+import jakarta.servlet.http.HttpServletResponse;
 import java.lang.reflect.Method;
 import java.util.Collections;
 import java.util.Enumeration;
@@ -81,6 +82,9 @@ final class AsyncRequest extends HttpServletRequestWrapper {
                     return null;
                 } else if (exchange != null && name.equals("addListener")) {
                     arguments[0] = inScope((AsyncListener) arguments[0]);
+                } else if (exchange == null && name.equals("getResponse")
+                        && context.getResponse() instanceof HttpServletResponse response) {
+                    return new WatchedResponse(response, XidContext.ownScope());
                 }
                 return forward(method, arguments);
             }

@@ -35,8 +35,9 @@ final class BufferedCall<Q, R> extends SimpleForwardingServerCall<Q, R> {
     BufferedCall(Scope scope, ServerCall<Q, R> call) {
         super(call);
         this.scope = scope;
-        failure = new RequestFailure(scope, call.getMethodDescriptor().getFullMethodName());
-        permit = new CallPermit(scope, "POST /" + call.getMethodDescriptor().getFullMethodName());
+        var method = call.getMethodDescriptor();
+        failure = new RequestFailure(scope, method.getFullMethodName(), method.isSafe());
+        permit = new CallPermit(scope, "POST /" + method.getFullMethodName(), method.isSafe());
     }
 
     @Override
@@ -47,7 +48,7 @@ final class BufferedCall<Q, R> extends SimpleForwardingServerCall<Q, R> {
 
     /** Returns whether the handler may run. Otherwise the call has been closed, as any that is rollback-only. */
     boolean takePermit() {
-        boolean mayRun = permit.take();
+        boolean mayRun = permit.mayRun();
         if (!mayRun) {
             close(Status.OK, new Metadata());
         }
@@ -77,6 +78,7 @@ final class BufferedCall<Q, R> extends SimpleForwardingServerCall<Q, R> {
 
     @Override
     public void close(Status result, Metadata metadata) {
+        WatchedCall.noteStatus(result);
         scope.work().forEach(PendingWork::responseProduced);
         synchronized (this) {
             if (status != null) {
@@ -186,8 +188,8 @@ final class BufferedCall<Q, R> extends SimpleForwardingServerCall<Q, R> {
         noticeLeaving(status);
         scope.endRequest();
         scope.finishRequest(status.isOk());
-        boolean stands = status.isOk() ? scope.rollBackReason() == null
-                : failure.report("responded with " + status.getCode());
+        boolean stands = permit.mayRespond() && (status.isOk() ? scope.rollBackReason() == null
+                : failure.report("responded with " + status.getCode()));
         boolean isHarmless = !status.isOk() && scope.mayBeRepeated();
         String objection = isHarmless ? null : scope.rollBackReason();
         if (!stands) {

@@ -36,6 +36,7 @@ final class BufferedResponse extends HttpServletResponseWrapper {
 
     private final Scope scope;
     private final RequestFailure failure;
+    private final CallPermit permit;
     private final HttpServletResponse container;
     private final BooleanSupplier isAsync;
     /** What outer filters had set, such as the headers for CORS. A replacement keeps them. */
@@ -50,11 +51,13 @@ final class BufferedResponse extends HttpServletResponseWrapper {
     /** A redirect, or another call that would commit the response. */
     private volatile Action<IOException> ending;
 
-    BufferedResponse(Scope scope, RequestFailure failure, HttpServletResponse response, BooleanSupplier isAsync) {
+    BufferedResponse(Scope scope, RequestFailure failure, CallPermit permit, HttpServletResponse response,
+            BooleanSupplier isAsync) {
         super(hiddenFromTomcat(response));
         this.isAsync = isAsync;
         this.scope = scope;
         this.failure = failure;
+        this.permit = permit;
         container = response;
         response.getHeaderNames().forEach(name -> earlierHeaders.put(name, List.copyOf(response.getHeaders(name))));
     }
@@ -135,10 +138,15 @@ final class BufferedResponse extends HttpServletResponseWrapper {
         int status = container.getStatus();
         boolean isSuccess = status < SC_BAD_REQUEST;
         scope.finishRequest(isSuccess);
-        boolean stands = isSuccess ? scope.rollBackReason() == null : failure.report("responded with " + status);
+        boolean isPermitted = permit.mayRespond();
+        if (isSuccess) {
+            failure.checkSuccess(status);
+        }
+        boolean stands = isPermitted
+                && (isSuccess ? scope.rollBackReason() == null : failure.report("responded with " + status));
         if (!stands && !container.isCommitted()) {
             // After work that was lost or left pending, the body only claims a success.
-            boolean mayExplain = !isSuccess || !scope.hasFailedLate();
+            boolean mayExplain = isPermitted && (!isSuccess || !scope.hasFailedLate());
             replace(mayExplain && next == State.ENDED && !isBroken && body.size() > 0);
             return;
         }
@@ -152,6 +160,15 @@ final class BufferedResponse extends HttpServletResponseWrapper {
         body.send();
         if (ending != null) {
             ending.run();
+        }
+    }
+
+    /** Takes an exception that the framework may go on to handle. */
+    void noteException(Throwable error) {
+        if (isStreaming()) {
+            scope.noteFailure(Admission.failedAfterResponse(error));
+        } else {
+            failure.noteException(error);
         }
     }
 
@@ -324,6 +341,7 @@ final class BufferedResponse extends HttpServletResponseWrapper {
         }
         if (state != State.REPLACED && ending == null) {
             super.setStatus(status);
+            WatchedResponse.noteStatus(status);
         }
     }
 

@@ -4,6 +4,7 @@ import java.io.IOException;
 import java.lang.System.Logger.Level;
 import java.time.Duration;
 import java.util.Map;
+import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.Executor;
 import java.util.concurrent.LinkedBlockingQueue;
 import java.util.concurrent.ThreadPoolExecutor;
@@ -13,6 +14,8 @@ import java.util.concurrent.atomic.AtomicReference;
 /**
  * The coordinator's permission to run a request that has a call id. A transport or a gateway may send one call several
  * times. Only one attempt has the permit, and passes it on only if it has left nothing in the transaction.
+ *
+ * <p>Most requests with a safe method only read, so such a request asks only once it has written.
  */
 final class CallPermit {
     private static final System.Logger LOG = System.getLogger(CallPermit.class.getName());
@@ -26,20 +29,45 @@ final class CallPermit {
 
     private final Scope scope;
     private final String target;
+    private final boolean isSafeMethod;
+    /** Null until a request with a safe method has begun to ask. */
+    private CompletableFuture<Boolean> lateAnswer;
     /** The request that was granted, until it is released. */
     private final AtomicReference<Map<String, String>> granted = new AtomicReference<>();
 
     /** The target is the method and the path, so that a redirect is no repeat. */
-    CallPermit(Scope scope, String target) {
+    CallPermit(Scope scope, String target, boolean isSafeMethod) {
         this.scope = scope;
         this.target = target;
+        this.isSafeMethod = isSafeMethod;
     }
 
     /** Returns whether the handler may run, which can take seconds. Otherwise the scope is rollback-only. */
-    boolean take() {
-        if (scope.callId == null) {
+    boolean mayRun() {
+        if (scope.callId != null && isSafeMethod) {
+            scope.onWrite(this::askLate);
+        }
+        return scope.callId == null || isSafeMethod || take();
+    }
+
+    /** Returns whether the response of the finished scope may leave, which can take seconds too. */
+    boolean mayRespond() {
+        if (scope.callId == null || !isSafeMethod) {
             return true;
         }
+        CompletableFuture<Boolean> answer = scope.hasWritten() ? askLate() : null;
+        return answer == null || answer.join();
+    }
+
+    /** Asks in the background, so that a repeat is caught while this attempt runs. Returns null if it need not ask. */
+    private synchronized CompletableFuture<Boolean> askLate() {
+        if (lateAnswer == null && !scope.isSafeToRepeat()) {
+            lateAnswer = CompletableFuture.supplyAsync(this::take, OwnThreads.likeCurrent());
+        }
+        return lateAnswer;
+    }
+
+    private boolean take() {
         var request = Map.of("xid", scope.xid.decimal(), "call", scope.callId, "target", target,
                 "attempt", Long.toUnsignedString(Coordinator.RANDOM.nextLong()));
         String refusal;

@@ -3,6 +3,7 @@ package accede;
 import java.sql.Connection;
 import java.sql.SQLException;
 import java.sql.Statement;
+import java.util.Objects;
 import java.util.Set;
 import java.util.concurrent.locks.ReentrantLock;
 import java.util.function.BooleanSupplier;
@@ -23,6 +24,10 @@ final class Checkout implements PendingWork {
     /** The SQLSTATEs after which a commit may or may not have happened, such as those of a broken connection. */
     private static final Pattern UNKNOWN_OUTCOME = Pattern.compile("08...|57P0.|40003");
     private static final Pattern WRITE = SqlText.beginning("insert|update|delete|merge|replace|truncate");
+    private static final Pattern COMMIT = SqlText.beginning("commit|end");
+
+    final LocalTransaction local = new LocalTransaction(this);
+    final LocalHooks hooks = new LocalHooks();
 
     private final Connection connection;
     private final ProxySession proxy;
@@ -32,15 +37,11 @@ final class Checkout implements PendingWork {
     private final Runnable leaveGate;
     /** Held during each call, so that a finishing scope sees the call and never asks the database in its middle. */
     private final ReentrantLock busy = new ReentrantLock();
-    /** The state after the last call. A closed connection's own state may already be that of its next user. */
-    private volatile boolean wasInTransaction;
-    private final BooleanSupplier isInTransaction = () -> wasInTransaction;
-    /** When the latest local transaction began, on the clock of {@link System#nanoTime}. */
-    private volatile long beganAt;
-    /** When auto-commit was turned or found off, until the next commit or rollback. Drivers send BEGIN only later. */
-    private volatile Long announcedAt;
-    /** The thread of the latest statement. */
-    private volatile Thread user;
+    private final BooleanSupplier isInTransaction = local::isOpen;
+    /** Whether the texts of the current local transaction suggest that it has written under an XID. */
+    private volatile boolean mayHaveWritten;
+    /** Whether the current local transaction has begun a batch, which MyBatis may hold back until the commit. */
+    private volatile boolean hasBatch;
     /** The scope that last used the connection, or whose writes its local transaction holds. */
     private volatile Scope scope = Scope.NONE;
     /** Whether a response was produced while the current local transaction was open. */
@@ -65,11 +66,12 @@ final class Checkout implements PendingWork {
      */
     Object execute(String sql, Statement statement, Call call) throws Throwable {
         Retry.noteUse(isInTransaction);
-        noteUse();
+        local.noteUse();
         Scope awaited = awaitScope();
-        return locked(() -> {
+        Object result = locked(() -> {
             boolean allocatesKeys = keys.includes(sql, !proxy.isInTransaction());
             Scope current = allocatesKeys ? Scope.LOCAL : awaited;
+            boolean isSent = false;
             try {
                 join(current);
                 // The scope may have ended just now.
@@ -81,8 +83,12 @@ final class Checkout implements PendingWork {
                     return proxy.execute(sql, statement, () -> proxy.guard().execute(sql, statement, call));
                 }
                 warnIfRefusedLater(current, sql);
-                return watch(sql, statement != null && proxy.isAutoCommit(), () -> proxy.execute(sql, statement, call));
+                isSent = !isClosed();
+                return send(sql, statement, call);
             } catch (SQLException error) {
+                if (!isSent) {
+                    noteUnsent(current, sql, error);
+                }
                 if (current.isFinished() && REFUSALS.contains(String.valueOf(error.getSQLState()))) {
                     current.noteRefusal("a write");
                     current.late.reportRefusal("write");
@@ -90,6 +96,62 @@ final class Checkout implements PendingWork {
                 throw error;
             }
         });
+        hooks.runDue(container);
+        return result;
+    }
+
+    private Object send(String sql, Statement statement, Call call) throws Throwable {
+        boolean couldCommit = !proxy.hasFailed();
+        boolean hasCommitted = false;
+        try {
+            Object result = watch(sql, statement != null && proxy.isAutoCommit(),
+                    () -> proxy.execute(sql, statement, call));
+            if (scope.xid != null && !mayHaveWritten && proxy.isInTransaction()) {
+                mayHaveWritten = ProxyOutage.mayWrite(proxy, sql);
+            }
+            if (!hooks.isEmpty()) {
+                SqlText text = proxy.read(sql);
+                hooks.noteStatement(sql, text);
+                hasCommitted = couldCommit && text.has(COMMIT);
+            }
+            return result;
+        } finally {
+            // A statement can end the local transaction too.
+            if (local.isOpen() && !proxy.isInTransaction()) {
+                noteEnd(hasCommitted);
+            }
+        }
+    }
+
+    /** Makes a call that precedes this statement, or any if its text is null. */
+    Object prepare(String sql, Call call) throws Throwable {
+        try {
+            return call.run();
+        } catch (SQLException error) {
+            noteUnsent(XidContext.scope(), sql, error);
+            throw error;
+        }
+    }
+
+    private void noteUnsent(Scope current, String sql, SQLException error) {
+        if (proxy.isProxied() && (ProxyOutage.isShownBy(error) || isClosed())) {
+            noteLoss(mayHaveWritten);
+            if (ProxyOutage.mayWrite(proxy, sql)) {
+                ProxyOutage.noteUnsent(current);
+            }
+        }
+    }
+
+    /** Called when the connection has broken, or the proxy is unavailable. */
+    private void noteLoss(boolean mayHaveLostWrites) {
+        if (!mayHaveLostWrites || !proxy.isProxied() || scope.isFinished()) {
+            return;
+        }
+        if (wasOpenAtResponse) {
+            scope.failLate(ProxyOutage.LOST);
+        } else {
+            scope.rollBackOnly(ProxyOutage.LOST);
+        }
     }
 
     /** Returns the scope of the thread's next statement. {@link LateWork} may first wait for its decision. */
@@ -106,6 +168,7 @@ final class Checkout implements PendingWork {
     /** Makes a call, and tells the scope of a conflict, of a commit, or that it is unknown whether there was one. */
     private Object watch(String sql, boolean mayCommit, Call call) throws Throwable {
         boolean canCommit = mayCommit && !proxy.hasFailed();
+        boolean wasOpen = !isClosed();
         try {
             Object result = call.run();
             if (canCommit && !proxy.isInTransaction()) {
@@ -113,18 +176,20 @@ final class Checkout implements PendingWork {
             }
             return result;
         } catch (SQLException error) {
+            if (LostRequest.isRefusal(error)) {
+                scope.lostRequest().ifPresent(LostRequest::noteRefusal);
+            }
+            if (ProxyOutage.isShownBy(error)) {
+                noteLoss(mayHaveWritten || wasOpen && ProxyOutage.mayWrite(proxy, sql));
+            }
             if (Retry.isConflict(error)) {
                 scope.setConflict(true);
             } else if (canCommit && UNKNOWN_OUTCOME.matcher(String.valueOf(error.getSQLState())).matches()
-                    && !read(sql).isOne(SqlText.SELECT)) {
+                    && !proxy.read(sql).isOne(SqlText.SELECT)) {
                 noteWrite();
             }
             throw error;
         }
-    }
-
-    private SqlText read(String sql) {
-        return proxy instanceof MySqlSession ? SqlText.ofMySql(sql) : SqlText.ofPostgreSql(sql);
     }
 
     private void noteCommittedWrites() {
@@ -139,29 +204,38 @@ final class Checkout implements PendingWork {
         Effects.noteCommittedWrite(scope);
     }
 
-    private void noteUse() {
-        EnclosingWrites.noteUse(this);
-        user = Thread.currentThread();
-    }
-
     /** Notes that the application has begun a local transaction, if auto-commit is off. */
     void noteBegin() throws SQLException {
-        if (announcedAt == null && !connection.getAutoCommit()) {
-            announcedAt = System.nanoTime();
-            noteUse();
+        if (!connection.getAutoCommit()) {
+            local.announce();
         }
+    }
+
+    void noteBatch() {
+        hasBatch |= !proxy.isAutoCommit();
     }
 
     Object setAutoCommit(boolean isOn, Call call) throws Throwable {
         // Turning auto-commit on commits.
-        Object result = isOn && !connection.getAutoCommit() ? commit(call) : call.run();
+        Object result = isOn && !connection.getAutoCommit() ? commit(call) : prepare(null, call);
         noteBegin();
         return result;
     }
 
     /** The proxy for MySQL can only roll back to a savepoint that was set under the XID. */
-    Object setSavepoint(Call call) throws Throwable {
-        return proxy instanceof MySqlSession ? execute("SAVEPOINT", null, call) : call.run();
+    Object setSavepoint(String name, Call call) throws Throwable {
+        Object savepoint = proxy instanceof MySqlSession ? execute("SAVEPOINT", null, call) : call.run();
+        hooks.noteSavepoint(savepoint);
+        if (name != null) {
+            hooks.noteSavepoint(name);
+        }
+        return savepoint;
+    }
+
+    Object rollBackTo(Object savepoint, Call call) throws Throwable {
+        Object result = call.run();
+        hooks.rollBackTo(savepoint);
+        return result;
     }
 
     void join() throws SQLException {
@@ -221,7 +295,7 @@ final class Checkout implements PendingWork {
 
     private void warnIfRefusedLater(Scope current, String sql) {
         if (current == Scope.NONE && Contextless.awaitsWarning() && proxy.isProxied() && needsNoMark()
-                && !allowsPlainWrites && read(sql).has(WRITE) && !isInJob()) {
+                && !allowsPlainWrites && proxy.read(sql).has(WRITE) && !isInJob()) {
             Contextless.warn();
         }
     }
@@ -252,15 +326,25 @@ final class Checkout implements PendingWork {
                     scope.failLate("a local transaction failed to commit after the response was produced");
                 }
                 settleKeyResult(!hasCommitted);
+                noteEnd(hasCommitted);
                 wasOpenAtResponse = false;
                 allowsPlainWrites = false;
-                announcedAt = null;
+                local.withdrawAnnouncement();
             }
         });
         if (container != null) {
             container.committed();
         }
+        hooks.runDue(container);
         return result;
+    }
+
+    private void noteEnd(boolean hasCommitted) {
+        // A result set may have seen the connection break, and the pool has then closed it.
+        noteLoss(mayHaveWritten && !hasCommitted && isClosed());
+        mayHaveWritten = false;
+        hasBatch = false;
+        hooks.end(hasCommitted);
     }
 
     Object rollBack(Call call) throws Throwable {
@@ -268,20 +352,32 @@ final class Checkout implements PendingWork {
             // Even without a write, because an ORM may not have flushed it.
             settleKeyResult(true);
             noteRollBack();
-            // HikariCP closes a connection after the proxy's refusal (0A000), which rolls back. If this call failed
-            // too, Spring would report that failure instead of the refusal.
-            return connection.isClosed() ? null : proxy.rollBack(call);
+            try {
+                // HikariCP closes a connection after the proxy's refusal (0A000), which rolls back. If this call
+                // failed too, Spring would report that failure instead of the refusal.
+                return connection.isClosed() ? null : proxy.rollBack(call);
+            } catch (SQLException error) {
+                noteLoss(mayHaveWritten && ProxyOutage.isShownBy(error));
+                throw error;
+            } finally {
+                noteEnd(false);
+            }
         });
     }
 
     Object close(Call call) throws Throwable {
-        return locked(() -> {
-            settleKeyResult(wasOpenAtKeyResult && hasOpenWrite());
-            noteRollBack();
-            leave();
-            moveTo(Scope.NONE);
-            return giveBack(call);
-        });
+        try {
+            return locked(() -> {
+                settleKeyResult(wasOpenAtKeyResult && hasOpenWrite());
+                noteRollBack();
+                leave();
+                noteEnd(false);
+                moveTo(Scope.NONE);
+                return giveBack(call);
+            });
+        } finally {
+            hooks.close();
+        }
     }
 
     /** Makes a call that returns the connection to its pool, or discards it. */
@@ -307,8 +403,8 @@ final class Checkout implements PendingWork {
         }
         wasOpenAtResponse = false;
         allowsPlainWrites = false;
-        announcedAt = null;
-        wasInTransaction = false;
+        local.withdrawAnnouncement();
+        local.setOpen(false);
     }
 
     /** Keeps the XID from code that takes connections from the same pool without the wrapper. */
@@ -320,53 +416,61 @@ final class Checkout implements PendingWork {
             }
         } catch (SQLException broken) {
             // The work is done, and the connection must still be closed. Its next user sets the XID again.
+            noteLoss(mayHaveWritten && ProxyOutage.isShownBy(broken));
+            showBreakToPool();
+        }
+    }
+
+    /** The session's own statements bypass the pool, which would otherwise hand a broken connection out again. */
+    private void showBreakToPool() {
+        try {
+            connection.createStatement().close();
+        } catch (SQLException expected) {
+            // The pool has seen it.
         }
     }
 
     private Object locked(Call call) throws Throwable {
         busy.lock();
         try {
-            if (!wasInTransaction) {
-                beganAt = System.nanoTime();
-            }
+            local.beforeCall();
             return call.run();
         } finally {
             noteCommittedWrites();
             if (!isClosed()) {
-                wasInTransaction = proxy.isInTransaction();
+                local.setOpen(proxy.isInTransaction());
             }
             busy.unlock();
         }
     }
 
-    boolean isInTransaction() {
-        return wasInTransaction;
+    boolean isProxied() {
+        return proxy.isProxied();
     }
 
-    /** Whether the current local transaction began before this value of {@link System#nanoTime}. */
-    boolean wasOpenAt(long moment) {
-        return wasInTransaction && beganAt - moment < 0;
+    boolean wrapsTest() {
+        return container != null && container.wrapsTest();
     }
 
-    /** Whether a local transaction is open, even if it has run no statement yet. */
-    boolean hasBegun() {
-        return wasInTransaction || announcedAt != null;
+    /** Whether the local transaction has written or failed. */
+    boolean mayHaveOpenWrite() {
+        return askUnlessBusy(() -> hasBatch || hasOpenWrite());
     }
 
-    /** Whether this thread's local transaction had begun at that moment. */
-    boolean encloses(long moment) {
-        Long announced = announcedAt;
-        return user == Thread.currentThread() && (wasOpenAt(moment) || announced != null && announced - moment < 0);
+    /** Whether the local transaction has the same XID as this scope, if any, and has certainly written. */
+    boolean hasWrittenIn(Scope current, boolean hasUnflushedChanges) {
+        Xid xid = local.isOpen() ? scope.xid : local.origin().xid();
+        return Objects.equals(xid, current.xid) && askUnlessBusy(() -> !isClosed() && !proxy.hasFailed()
+                && (hasUnflushedChanges || hasBatch || proxy.askState().equals(ProxySession.WRITTEN_STATE)));
     }
 
-    /** Whether this thread's local transaction was open at that moment, and has written. */
-    boolean enclosesWithWrite(long moment) {
-        if (user != Thread.currentThread() || !wasOpenAt(moment)) {
+    /** Returns false while another thread runs a statement, because that thread is not waiting for this one. */
+    private boolean askUnlessBusy(BooleanSupplier question) {
+        if (!busy.tryLock()) {
             return false;
         }
-        busy.lock();
         try {
-            return hasOpenWrite();
+            return question.getAsBoolean();
         } finally {
             busy.unlock();
         }
@@ -382,7 +486,7 @@ final class Checkout implements PendingWork {
 
     /** A connection that broke in a local transaction counts until the application has rolled back or closed it. */
     private boolean hasOpenWrite() {
-        return isClosed() ? wasInTransaction : proxy.hasOpenWrite();
+        return isClosed() ? local.isOpen() : proxy.hasOpenWrite();
     }
 
     @Override

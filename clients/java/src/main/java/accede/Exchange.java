@@ -37,8 +37,10 @@ final class Exchange implements AsyncListener {
     Exchange(Scope scope, HttpServletRequest request, HttpServletResponse response) {
         this.scope = scope;
         String target = request.getMethod() + " " + request.getRequestURI();
-        this.response = new BufferedResponse(scope, new RequestFailure(scope, target), response, this::isAsync);
-        permit = new CallPermit(scope, target);
+        boolean isSafeMethod = Headers.SAFE_METHODS.contains(request.getMethod());
+        permit = new CallPermit(scope, target, isSafeMethod);
+        var failure = new RequestFailure(scope, target, isSafeMethod);
+        this.response = new BufferedResponse(scope, failure, permit, response, this::isAsync);
     }
 
     void dispatch(HttpServletRequest request, ServletResponse wrapped, FilterChain chain)

@@ -48,7 +48,8 @@ final class Fence {
             throw new IllegalStateException(subject + "is in a global transaction, whose rollback would undo it; do not"
                     + " begin one around a handler");
         }
-        if (connection.isWrapperFor(Checkout.class) && connection.unwrap(Checkout.class).wasOpenAt(call.beganAt)) {
+        if (connection.isWrapperFor(Checkout.class)
+                && connection.unwrap(Checkout.class).local.wasOpenAt(call.beganAt)) {
             throw new IllegalStateException(subject + "is in a local transaction that was open before the handler"
                     + " began; give the handler a connection of its own");
         }

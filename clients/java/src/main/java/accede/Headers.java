@@ -47,13 +47,13 @@ final class Headers {
     }
 
     /**
-     * Returns the headers of one call, which has an id if it may write.
+     * Returns the headers of one call, which has an id under an XID. Even a GET may write, and be repeated.
      *
      * @param presentId the id that the request already has, or null. It is kept only if it is that of a call in flight,
      *     whose hook is then above this one and expects its echo
      */
-    static Map<String, String> writeCall(Scope scope, boolean isSafeMethod, String presentId) {
-        if (scope.xid == null || isSafeMethod) {
+    static Map<String, String> writeCall(Scope scope, String presentId) {
+        if (scope.xid == null) {
             return write(scope);
         }
         var headers = new HashMap<>(write(scope));
@@ -62,9 +62,9 @@ final class Headers {
         return headers;
     }
 
-    static Map<String, String> writeStrict(Scope scope, boolean isSafeMethod, String presentId) {
+    static Map<String, String> writeStrict(Scope scope, String presentId) {
         boolean hasNoContext = scope.xid == null && !scope.isLocal();
-        return hasNoContext ? Map.of(CONTEXT, NO_CONTEXT) : writeCall(scope, isSafeMethod, presentId);
+        return hasNoContext ? Map.of(CONTEXT, NO_CONTEXT) : writeCall(scope, presentId);
     }
 
     static void refuseLateCall(Scope scope, boolean isSafeMethod) {
@@ -105,6 +105,15 @@ final class Headers {
 
     static boolean hasNoContext(Function<String, List<String>> headers) {
         return Objects.requireNonNullElse(headers.apply(CONTEXT), List.<String>of()).contains(NO_CONTEXT);
+    }
+
+    static boolean hasLostXid(Function<String, List<String>> headers) {
+        return hasNoContext(headers) && !hasXid(headers);
+    }
+
+    /** Whether a client takes the request as handled, instead of sending it again to the new URL. */
+    static boolean isFinalRedirect(int status) {
+        return status >= 301 && status <= 303;
     }
 
     static boolean isCallback(Function<String, List<String>> headers) {

@@ -1,6 +1,8 @@
 package accede;
 
 import java.lang.ref.WeakReference;
+import java.sql.Connection;
+import java.sql.SQLException;
 import java.util.function.Predicate;
 import org.hibernate.event.spi.EventSource;
 
@@ -41,6 +43,31 @@ final class HibernateSession implements OrmSessions.Session {
     @Override
     public boolean isInTransaction() {
         return Thread.currentThread() == user && isOpenAnd(EventSource::isTransactionInProgress);
+    }
+
+    @Override
+    public Checkout awaitingFlush() {
+        EventSource session = reference.get();
+        try {
+            if (session == null || !session.isOpen() || !session.isTransactionInProgress()) {
+                return null;
+            }
+            var link = session.getJdbcCoordinator().getLogicalConnection();
+            boolean hasChanges = session.getActionQueue().hasAnyQueuedActions() || mayInspect() && session.isDirty();
+            if (!hasChanges || Thread.currentThread() != user && !link.isPhysicallyConnected()) {
+                return null;
+            }
+            Connection connection = link.getPhysicalConnection();
+            return connection.isWrapperFor(Checkout.class) ? connection.unwrap(Checkout.class) : null;
+        } catch (SQLException | RuntimeException cannotTell) {
+            return null;
+        }
+    }
+
+    /** Before Hibernate 7, {@code isDirty} runs half a flush, which must not happen inside an entity's callback. */
+    private boolean mayInspect() {
+        return Thread.currentThread() == user && StackWalker.getInstance()
+                .walk(frames -> frames.noneMatch(frame -> frame.getClassName().startsWith("org.hibernate.event.")));
     }
 
     @Override

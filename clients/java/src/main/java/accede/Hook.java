@@ -11,11 +11,14 @@ record Hook(Outcome awaited, Action<?> action) {
     private static final int MAX_WAITING = 10_000;
     private static final Semaphore PLACES = new Semaphore(MAX_WAITING);
 
-    static void register(Scope scope, Outcome awaited, Action<?> action) {
+    /** The last argument is null unless the hook follows a local transaction. */
+    static void register(Scope scope, Outcome awaited, Action<?> action, LocalHooks followed) {
         var hook = new Hook(awaited, Objects.requireNonNull(action));
         if (scope.xid == null) {
-            if (awaited == Outcome.COMMITTED) {
-                hook.run("a hook outside any transaction failed");
+            if (followed != null) {
+                followed.add(scope, hook);
+            } else if (hook.awaitsCommit()) {
+                hook.runWithoutXid();
             }
         } else if (!PLACES.tryAcquire()) {
             String reason = MAX_WAITING + " hooks are already waiting for their transactions in this process;"
@@ -24,9 +27,20 @@ record Hook(Outcome awaited, Action<?> action) {
             throw new IllegalStateException(reason);
         } else if (!scope.keep(hook)) {
             OutcomePoller.watch(scope, List.of(hook));
-        } else if (awaited == Outcome.COMMITTED) {
+        } else if (hook.awaitsCommit()) {
             Retry.noteCommitHook(hook);
+            if (followed != null) {
+                followed.add(scope, hook);
+            }
         }
+    }
+
+    boolean awaitsCommit() {
+        return awaited == Outcome.COMMITTED;
+    }
+
+    void runWithoutXid() {
+        run("a hook outside any global transaction failed");
     }
 
     /** Runs the hooks that wait for this outcome, and drops the others. */

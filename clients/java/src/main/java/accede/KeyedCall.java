@@ -39,6 +39,7 @@ final class KeyedCall<T, E extends Exception> {
 
     /** Runs the transaction, which has just begun, unless the key is taken. */
     T own(Transaction transaction) throws E {
+        transaction.noteKey();
         Answer claim = claim(transaction.xid);
         String state = claim.text("state");
         if (state.equals("FRESH")) {

@@ -136,11 +136,14 @@ final class MySqlSession implements ProxySession {
     }
 
     @Override
-    public boolean hasOpenWrite() {
+    public String askState() {
+        if (hasFailed()) {
+            return FAILED_STATE;
+        }
         try {
-            return hasFailed() || mayHaveWritten && isProxied() && PENDING_STATES.contains(send(SHOW_STATE));
+            return mayHaveWritten && isProxied() ? send(SHOW_STATE) : UNWRITTEN_STATE;
         } catch (SQLException cannotTell) {
-            return isInTransaction;
+            return isInTransaction ? UNKNOWN : UNWRITTEN_STATE;
         }
     }
 

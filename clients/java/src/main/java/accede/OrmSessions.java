@@ -21,6 +21,9 @@ final class OrmSessions {
             return isInTransaction() && hasChanges();
         }
 
+        /** Returns the hooked connection whose local transaction has yet to get this session's changes, or null. */
+        Checkout awaitingFlush();
+
         /** Returns work that, if it is abandoned, drops what has changed since now, or since the session was new. */
         PendingWork laterChanges(boolean isNew);
 
@@ -46,6 +49,9 @@ final class OrmSessions {
             session = create.run();
             used.put(key, session);
             scope.track(session.laterChanges(true));
+            if (scope.localWork() != null) {
+                scope.localWork().add(session);
+            }
         }
         scope.track(session);
         if (hasWritten) {

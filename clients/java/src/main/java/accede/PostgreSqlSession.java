@@ -2,6 +2,7 @@ package accede;
 
 import java.sql.Connection;
 import java.sql.SQLException;
+import java.sql.SQLFeatureNotSupportedException;
 import java.util.Collections;
 import java.util.Map;
 import java.util.Objects;
@@ -42,6 +43,17 @@ final class PostgreSqlSession implements ProxySession {
         physical = connection.unwrap(BaseConnection.class);
         url = physical.getMetaData().getURL();
         lastWritten = physical.getParameterStatus(WRITTEN);
+        refusePooler();
+    }
+
+    /** A pooler passes the proxy's parameters on, but makes up a cancel key of its own. */
+    private void refusePooler() throws SQLException {
+        String pid = physical.getParameterStatus("accede.pid");
+        if (pid != null && !pid.equals(Integer.toUnsignedString(physical.getQueryExecutor().getBackendPID()))) {
+            throw new SQLFeatureNotSupportedException("a pooler such as PgBouncer stands between this service and"
+                    + " accede proxy, so its clients would inherit each other's XIDs; connect the service to the"
+                    + " proxy, and put the pooler behind it with --behind-pooler", REFUSED);
+        }
     }
 
     @Override
@@ -112,13 +124,15 @@ final class PostgreSqlSession implements ProxySession {
     }
 
     @Override
-    public boolean hasOpenWrite() {
+    public String askState() {
+        if (!isInTransaction()) {
+            return UNWRITTEN_STATE;
+        }
         try {
             // A failed local transaction cannot be asked, and may have written before it failed.
-            return isInTransaction()
-                    && (hasFailed() || PENDING_STATES.contains(send(isProxied() ? SHOW_STATE : SERVER_STATE)));
+            return hasFailed() ? FAILED_STATE : send(isProxied() ? SHOW_STATE : SERVER_STATE);
         } catch (SQLException cannotTell) {
-            return true;
+            return UNKNOWN;
         }
     }
 

@@ -18,8 +18,11 @@ interface ProxySession {
     /** The SQLSTATE of what the proxy, or the session, does not allow. */
     String REFUSED = "0A000";
     String SHOW_STATE = "SHOW accede.state";
-    /** The answers to that for which the local transaction is pending work. */
-    Set<String> PENDING_STATES = Set.of("written", "failed");
+    String UNWRITTEN_STATE = "read";
+    String WRITTEN_STATE = "written";
+    String FAILED_STATE = "failed";
+    /** The states in which the local transaction is pending work. */
+    Set<String> PENDING_STATES = Set.of(WRITTEN_STATE, FAILED_STATE, UNKNOWN);
 
     /** Takes a connection that has no {@link #foreignKind}. */
     static ProxySession of(Connection connection) throws SQLException {
@@ -79,7 +82,17 @@ interface ProxySession {
 
     boolean isAutoCommit();
 
-    boolean hasOpenWrite();
+    /** Returns the answer to {@link #SHOW_STATE}, which may take a round trip, or {@link #UNKNOWN}. */
+    String askState();
+
+    default boolean hasOpenWrite() {
+        return PENDING_STATES.contains(askState());
+    }
+
+    /** Reads a text in this database's dialect. */
+    default SqlText read(String sql) {
+        return this instanceof MySqlSession ? SqlText.ofMySql(sql) : SqlText.ofPostgreSql(sql);
+    }
 
     /** Returns whether writes under an XID have committed since the last call. It takes no round trip. */
     boolean takeCommittedWrites();

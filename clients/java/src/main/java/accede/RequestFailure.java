@@ -14,13 +14,33 @@ final class RequestFailure {
 
     private final Scope scope;
     private final String request;
+    private final boolean isSafeMethod;
     /** Null until the coordinator has been asked. */
     private volatile Boolean isRolledBack;
     private volatile boolean isExcused;
+    /** The class of an exception that followed a write, or null. Its message may not be meant for callers. */
+    private volatile String exception;
 
-    RequestFailure(Scope scope, String request) {
+    RequestFailure(Scope scope, String request, boolean isSafeMethod) {
         this.scope = scope;
         this.request = request;
+        this.isSafeMethod = isSafeMethod;
+    }
+
+    void noteException(Throwable error) {
+        if (scope.countWrites() > 0) {
+            exception = error.getClass().getName();
+        }
+    }
+
+    /** Makes the finished scope rollback-only if this HTTP status, which is no error, hides a failure. */
+    void checkSuccess(int status) {
+        if (status < 300 && exception != null && !scope.mayBeRepeated()) {
+            report("threw " + exception + ", which an exception handler turned into " + status);
+        } else if (Headers.isFinalRedirect(status) && !isSafeMethod && !scope.hasWritten()) {
+            scope.failLate(request + " was redirected with " + status + " before it did anything, as to a login page;"
+                    + " authenticate the call, use the final URL, or respond with 2xx");
+        }
     }
 
     /** A caller may stop reading a stream. Unless the request had failed before, what follows is no failure. */

@@ -33,8 +33,14 @@ public final class ReturnedWork {
     }
 
     private static boolean isAnyOf(Set<String> names, Class<?> type) {
-        return type != null && (names.contains(type.getName()) || isAnyOf(names, type.getSuperclass())
-                || Stream.of(type.getInterfaces()).anyMatch(each -> isAnyOf(names, each)));
+        return supertypes(type).map(Class::getName).anyMatch(names::contains);
+    }
+
+    /** Returns the type itself, its superclasses and all their interfaces. */
+    static Stream<Class<?>> supertypes(Class<?> type) {
+        Stream<Class<?>> parents = Stream.concat(Stream.ofNullable(type.getSuperclass()),
+                Stream.of(type.getInterfaces()));
+        return Stream.concat(Stream.of(type), parents.flatMap(ReturnedWork::supertypes));
     }
 
     /** Returns why the named transaction should not commit, if its result is work that is yet to be done. */
@@ -49,7 +55,10 @@ public final class ReturnedWork {
     /** Returns the work with a check of its result. */
     static <T, E extends Exception> Work<T, E> checking(String name, Work<T, E> work) {
         return () -> {
+            Scope scope = XidContext.scope();
+            long earlierWrites = scope.countWrites();
             T result = work.run();
+            Object value = result;
             // A publisher runs in the threads of its subscriber, where nothing could refuse its writes.
             if (result != null && isAnyOf(PUBLISHERS, result.getClass()) && !isAnyOf(WITHOUT_WORK, result.getClass())) {
                 XidContext.rollBackOnly(name + " returned work that would run after its transaction; wait for the"
@@ -67,7 +76,15 @@ public final class ReturnedWork {
                 unfinished(name, result).ifPresent(XidContext::rollBackOnly);
                 if (result instanceof Future<?> future && hasFailed(readable(future))) {
                     XidContext.rollBackOnly(name + " returned a future that had failed; wait for it to get its error");
+                } else if (result instanceof Future<?> future && readable(future).state() == Future.State.SUCCESS) {
+                    value = readable(future).resultNow();
                 }
+            }
+            if (scope.countWrites() > earlierWrites && !scope.mayBeRepeated()) {
+                Optional.ofNullable(ErrorResponses.describe(value)).or(() -> Optional.ofNullable(scope.errorResponse()))
+                        .ifPresent(error -> scope.rollBackOnly(name + " wrote, and then responded with " + error
+                                + " without throwing; throw to roll back, refuse before the first write, or respond"
+                                + " after the transaction to keep its writes"));
             }
             return result;
         };

@@ -20,8 +20,8 @@ final class Scope {
     static final Scope NONE = new Scope(null, null, null, null, false);
     /** Deliberately outside any transaction. */
     static final Scope LOCAL = outside(Mark.EXPLICIT, null);
-    /** That of a job which was not called in any other scope. */
-    static final Scope JOB = outside(Mark.IMPLIED, null);
+    private static final String CONFLICT = "a local transaction met a deadlock or a serialization failure and was not"
+            + " repeated, so its work is missing; let the error through, or use XidContext.retry";
 
     /** Why a scope without an XID may write. */
     private enum Mark {
@@ -54,15 +54,21 @@ final class Scope {
     /** The transaction that a local scope has stepped out of, or null. */
     private Scope enclosing;
     private Mark mark = Mark.NONE;
+    /** That of the request or job to which this scope belongs, or null. */
+    private LocalWork localWork;
+    /** Null unless this is a request whose caller may have lost its XID. */
+    private LostRequest lostRequest;
     /** Whether this is local only by default, and its reads must not wait while its request is running. */
     private boolean mustNotWait;
     private Runnable onEndOfRequest = () -> { };
-    private boolean hasWritten;
+    private volatile Runnable onWrite = () -> { };
+    private int writes;
     /** Whether a commit hook was registered after the scope had finished, as in a released stream. */
     private boolean hasLateCommitHook;
     /** Whether {@link #finishRequest} has counted any pending work as a write. */
     private volatile boolean hasCheckedWork;
-    private volatile boolean hasConflict;
+    private volatile String unrepeatedFailure;
+    private volatile String errorResponse;
     private volatile boolean isRetryable;
     private volatile List<OrmSessions.Session> changedEarlier = List.of();
     private volatile boolean isFinished;
@@ -92,27 +98,46 @@ final class Scope {
 
     /** Returns the scope of a transaction that this process has begun. */
     static Scope of(Xid xid, Duration timeLeft, Accede client) {
-        return new Scope(xid, timeLeft, null, client, false);
+        var scope = new Scope(xid, timeLeft, null, client, false);
+        scope.localWork = XidContext.ownScope().localWork;
+        return scope;
+    }
+
+    /** Returns the scope of a job which was not called in any other scope. */
+    static Scope ofJob() {
+        Scope scope = outside(Mark.IMPLIED, null);
+        scope.localWork = LocalWork.ofJob();
+        return scope;
     }
 
     /** Returns the scope of a request under an XID. */
     static Scope ofRequest(Xid xid, Duration timeLeft, String callId, Accede client) {
         var scope = new Scope(xid, timeLeft, callId, client, false);
+        scope.localWork = LocalWork.ofRequest();
         scope.isRequestRunning = true;
         return scope;
     }
 
     static Scope ofOrdinaryRequest(Accede client, boolean mustNotWait) {
         Scope scope = outside(Mark.IMPLIED, client);
+        scope.localWork = LocalWork.ofRequest();
         scope.isRequestRunning = true;
         scope.mustNotWait = mustNotWait;
         return scope;
     }
 
     /** Returns the scope of a request whose writes are refused, even in a job or before the process's first XID. */
-    static Scope ofUnmarkedRequest(boolean mayHaveLostXid) {
+    static Scope ofUnmarkedRequest() {
         Scope scope = outside(Mark.NONE, null);
-        if (mayHaveLostXid) {
+        scope.localWork = LocalWork.ofRequest();
+        return scope;
+    }
+
+    /** Returns the unmarked scope of a request whose caller may have lost its XID. */
+    static Scope ofLostRequest(boolean mayWrite) {
+        Scope scope = ofUnmarkedRequest();
+        scope.lostRequest = new LostRequest();
+        if (mayWrite) {
             scope.onEndOfRequest = Contextless.noteLostRequest();
         }
         return scope;
@@ -128,12 +153,27 @@ final class Scope {
 
     /** Returns the scope for {@link XidContext#local} inside this one. */
     Scope local() {
-        if (xid == null) {
-            return enclosing == null ? LOCAL : this;
+        if (isExplicitlyLocal()) {
+            return this;
         }
         Scope scope = outside(Mark.EXPLICIT, null);
-        scope.enclosing = this;
+        scope.enclosing = xid == null ? null : this;
+        scope.localWork = localWork;
         return scope;
+    }
+
+    /** Returns null outside a request and a job. */
+    LocalWork localWork() {
+        return localWork;
+    }
+
+    Optional<LostRequest> lostRequest() {
+        return Optional.ofNullable(lostRequest);
+    }
+
+    /** Whether the responses to its calls can change what becomes of it. */
+    boolean heedsResponses() {
+        return xid != null || lostRequest != null;
     }
 
     /** Whether reads may wait for undecided writers. Inside a transaction, local ones would wait for their own XID. */
@@ -173,6 +213,7 @@ final class Scope {
     void endRequest() {
         isRequestRunning = false;
         onEndOfRequest.run();
+        lostRequest().ifPresent(LostRequest::end);
     }
 
     /** Whether its code is done. Writes are then refused, because they would come too late for the decision. */
@@ -219,6 +260,10 @@ final class Scope {
         isSafeToRepeat = true;
     }
 
+    boolean isSafeToRepeat() {
+        return isSafeToRepeat;
+    }
+
     /** Whether the request's failure leaves the transaction alone, whatever it has written. */
     boolean mayBeRepeated() {
         return isSafeToRepeat && !isMarked;
@@ -249,11 +294,37 @@ final class Scope {
 
     /** Whether this scope has, or may have, added something to its transaction that a commit would keep. */
     synchronized boolean hasWritten() {
-        return hasWritten || !unansweredCalls.isEmpty();
+        return writes > 0 || !unansweredCalls.isEmpty();
     }
 
-    synchronized void noteWrite() {
-        hasWritten = true;
+    /** Returns a number that grows whenever a running scope may have written. */
+    synchronized long countWrites() {
+        return writes + unansweredCalls.size() + hooks.stream().filter(Hook::awaitsCommit).count();
+    }
+
+    void noteWrite() {
+        synchronized (this) {
+            writes++;
+        }
+        onWrite.run();
+    }
+
+    /** The listener must not block. It does not hear of commit hooks. */
+    void onWrite(Runnable listener) {
+        onWrite = listener;
+    }
+
+    /** Takes the error with which this scope's code responds, such as "the status 402", or null after a success. */
+    void noteErrorResponse(String error) {
+        if (enclosing != null) {
+            enclosing.noteErrorResponse(error);
+        } else if (xid != null) {
+            errorResponse = error;
+        }
+    }
+
+    String errorResponse() {
+        return errorResponse;
     }
 
     /** Notes a call to another service. Returns what to tell whether it may have written, once it has a response. */
@@ -271,35 +342,47 @@ final class Scope {
         return mayHaveWritten -> noteResponse(call, mayHaveWritten);
     }
 
-    private synchronized void noteResponse(Object call, boolean mayHaveWritten) {
-        unansweredCalls.remove(call);
-        hasWritten |= mayHaveWritten;
+    private void noteResponse(Object call, boolean mayHaveWritten) {
+        // In this order, so that the scope never looks as if it had not written.
+        if (mayHaveWritten) {
+            noteWrite();
+        }
+        synchronized (this) {
+            unansweredCalls.remove(call);
+        }
     }
 
-    /** Whether a local transaction has ended in a conflict, and nothing since then looks like its repeat. */
-    boolean hasConflict() {
-        return hasConflict;
+    /** Returns how a local transaction has failed, as in a conflict, or null once something looks like its repeat. */
+    String unrepeatedFailure() {
+        return unrepeatedFailure;
     }
 
-    void setConflict(boolean isUnresolved) {
+    void setUnrepeatedFailure(String reason) {
         if (xid != null) {
-            hasConflict = isUnresolved;
-            if (isUnresolved) {
+            unrepeatedFailure = reason;
+            if (CONFLICT.equals(reason)) {
                 isRetryable = true;
             }
         }
     }
 
+    void setConflict(boolean isUnresolved) {
+        setUnrepeatedFailure(isUnresolved ? CONFLICT : null);
+    }
+
     /**
      * Whether it or a service that it called has met a conflict, and it has not got past that. Unlike
-     * {@link #hasConflict}, this is no reason for a rollback, so it outlasts an error handler's reads.
+     * {@link #unrepeatedFailure}, this is no reason for a rollback, so it outlasts an error handler's reads.
      */
     boolean isRetryable() {
         return isRetryable;
     }
 
     /** Takes the headers of a call's response. */
-    void noteIfRetryable(UnaryOperator<String> headers) {
+    void noteMarks(UnaryOperator<String> headers) {
+        if (lostRequest != null && Headers.includes(headers.apply(StrictCall.ROLLBACK_ONLY_HEADER), "1")) {
+            lostRequest.noteRefusal();
+        }
         if (xid != null && Headers.includes(headers.apply(Headers.RETRYABLE), "1")) {
             isRetryable = true;
         }
@@ -314,9 +397,9 @@ final class Scope {
 
     /** Called when the scope's code has succeeded. */
     void checkConflict() {
-        if (hasConflict && rollBackReason == null) {
-            rollBackOnly("a local transaction met a deadlock or a serialization failure and was not repeated, so its"
-                    + " work is missing; let the error through, or use XidContext.retry");
+        String failure = unrepeatedFailure;
+        if (failure != null && rollBackReason == null) {
+            rollBackOnly(failure);
         }
     }
 
@@ -336,6 +419,11 @@ final class Scope {
     /** Takes the sessions that already had changes when this scope began. */
     void noteEarlierChanges(List<OrmSessions.Session> sessions) {
         changedEarlier = sessions;
+    }
+
+    /** Returns why this finished transaction must not commit beside an older local one. */
+    Optional<String> objectToEnclosingWrites() {
+        return hasWritten() ? EnclosingWrites.objectToCommit(localWork, beganAt, changedEarlier) : Optional.empty();
     }
 
     /** Runs an action or a saga, which needs this transaction, is its pending work, and dooms it by any failure. */
@@ -424,7 +512,9 @@ final class Scope {
     synchronized void finishUnchecked() {
         isFinished = true;
         // Only now, because retry withdraws the hooks of a failed attempt.
-        hasWritten |= hooks.stream().anyMatch(hook -> hook.awaited() == Outcome.COMMITTED);
+        if (hooks.stream().anyMatch(Hook::awaitsCommit)) {
+            writes++;
+        }
     }
 
     /** Keeps the listener until {@link #end}. Returns false if the scope is finished, so that it may be too late. */
@@ -444,7 +534,7 @@ final class Scope {
 
     /** Keeps the hook until {@link #takeHooks}. Returns false if the scope is finished, so that it may be too late. */
     synchronized boolean keep(Hook hook) {
-        hasLateCommitHook |= isFinished && hook.awaited() == Outcome.COMMITTED;
+        hasLateCommitHook |= isFinished && hook.awaitsCommit();
         return !isFinished && hooks.add(hook);
     }
 

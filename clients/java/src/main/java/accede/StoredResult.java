@@ -54,7 +54,7 @@ record StoredResult(DataSource database, String name, UUID id, String content) {
 
     private byte[] run(Sql sql, Use use) {
         Scope scope = XidContext.scope();
-        boolean hadConflict = scope.hasConflict();
+        String unrepeated = scope.unrepeatedFailure();
         try {
             return XidContext.retry(() -> {
                 try (var connection = database.getConnection()) {
@@ -70,12 +70,12 @@ record StoredResult(DataSource database, String name, UUID id, String content) {
                     + cause.getMessage(), cause);
         } finally {
             // This commit must not pass for the repeat of the application's local transaction.
-            scope.setConflict(hadConflict);
+            scope.setUnrepeatedFailure(unrepeated);
         }
     }
 
     private byte[] commit(Connection connection, Sql sql, Use use) throws SQLException {
-        if (!connection.isWrapperFor(Checkout.class) || connection.unwrap(Checkout.class).isInTransaction()) {
+        if (!connection.isWrapperFor(Checkout.class) || connection.unwrap(Checkout.class).local.isOpen()) {
             throw new SQLException("it must give a connection of an XidDataSource that is in no local transaction");
         }
         boolean isManual = !connection.getAutoCommit();

@@ -11,8 +11,8 @@ import java.util.function.UnaryOperator;
 /**
  * A call to another service whose failure makes the current transaction roll back. The strict clients are built on
  * it, and so can a hook for any other client. Until it has ended, the call is pending work. Outside a transaction it
- * does nothing. In a task that has outlived its transaction's code, {@link #headers} and {@code begin} first wait for
- * the decision.
+ * only passes on a refusal; see {@link #isNeeded}. In a task that has outlived its transaction's code, {@link #headers}
+ * and {@code begin} first wait for the decision.
  */
 public final class StrictCall {
     /** The response header of a service that must roll back. No status is allowed with it. */
@@ -43,6 +43,14 @@ public final class StrictCall {
         scope.track(inFlight);
     }
 
+    /**
+     * Whether a hook must begin a call and report its response, besides sending the {@link #headers}. It must under an
+     * XID, and in a request whose caller may have lost one, so that the caller learns of a write that was refused.
+     */
+    public static boolean isNeeded() {
+        return XidContext.scope().heedsResponses();
+    }
+
     /** Returns a future after which the current context's calls no longer wait, for a client that must not block. */
     public static CompletableFuture<Void> whenReady() {
         return XidContext.ownScope().late.whenReady();
@@ -50,8 +58,8 @@ public final class StrictCall {
 
     /**
      * Returns the headers to send. Without a context, they keep the called service from making ordinary writes.
-     * Unless the HTTP method is safe, {@link XidContext#retry} no longer repeats the current attempt, and the
-     * headers have a new id. So get them for each call, above any hidden retries.
+     * Unless the HTTP method is safe, {@link XidContext#retry} no longer repeats the current attempt. Under an XID,
+     * the headers have a new id. So get them for each call, above any hidden retries.
      *
      * @throws IllegalStateException if it is too late for the transaction, unless the HTTP method is safe
      */
@@ -70,7 +78,7 @@ public final class StrictCall {
         if (!isSafe) {
             Effects.note(scope);
         }
-        return Headers.writeStrict(scope, isSafe, presentId);
+        return Headers.writeStrict(scope, presentId);
     }
 
     /** Begins a call, which the name identifies in the reason for a rollback. */
@@ -134,7 +142,7 @@ public final class StrictCall {
         boolean isSafe = Headers.SAFE_METHODS.contains(method);
         noteReport(isSafe, status >= 400, headers);
         // These redirects say that the request was not handled, and often come from outside the middleware.
-        if (status >= 400 || status == 307 || status == 308 || isSafe) {
+        if (status >= 400 || status == 307 || status == 308 || isSafe || scope.xid == null) {
             return;
         }
         String refusal = confirm(headers);
@@ -156,7 +164,7 @@ public final class StrictCall {
     /** Takes the headers in which the response says what became of the request. */
     void noteReport(boolean isSafeMethod, boolean isError, UnaryOperator<String> headers) {
         String written = headers.apply(Headers.WRITTEN);
-        scope.noteIfRetryable(headers);
+        scope.noteMarks(headers);
         noteResponse.accept(Headers.mayHaveWritten(isSafeMethod, written));
         hasFailedAfterWrite = isError && Headers.includes(written, "1");
     }

@@ -19,6 +19,7 @@ final class Transaction {
     private Answer rollback;
     /** Whether it has rolled back, and has left neither rows nor an open local transaction. */
     private boolean isUndone;
+    private boolean hasKey;
 
     Transaction(Scope scope) {
         this.scope = scope;
@@ -37,6 +38,11 @@ final class Transaction {
 
     private static boolean isCancellation(Throwable failure) {
         return failure instanceof CancellationException || failure instanceof InterruptedException;
+    }
+
+    /** With a key, the request can be repeated after an older local transaction has failed. */
+    void noteKey() {
+        hasKey = true;
     }
 
     <T, E extends Exception> T run(Work<T, E> work) throws E {
@@ -61,7 +67,7 @@ final class Transaction {
             if (Thread.currentThread().isInterrupted()) {
                 throw new CancellationException("the thread of transaction " + xid + " was interrupted");
             }
-            objection = scope.finish();
+            objection = scope.finish().or(() -> hasKey ? Optional.empty() : scope.objectToEnclosingWrites());
         } catch (Throwable failure) {
             scope.finishUnchecked();
             rollBack(describe(failure), isCancellation(failure));

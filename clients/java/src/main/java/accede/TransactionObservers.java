@@ -27,6 +27,14 @@ public final class TransactionObservers {
         ALL.remove(observer);
     }
 
+    /**
+     * Like {@link XidContext#afterCommit}, for work whose own local transaction has committed. Another one that is open
+     * in this thread cannot drop it.
+     */
+    public static void afterGlobalCommit(Action<?> action) {
+        Hook.register(XidContext.scope(), Outcome.COMMITTED, action, null);
+    }
+
     static <T, E extends Exception> T around(Work<T, E> transaction) throws E {
         List<Consumer<Throwable>> listeners = ALL.stream().map(Observer::beginning).toList();
         try {

@@ -64,8 +64,8 @@ public final class XidClientInterceptor implements ClientInterceptor {
             @Override
             public void start(Listener<R> listener, Metadata headers) {
                 String presentId = headers.get(key(StrictCall.ID_HEADER));
-                Map<String, String> own = allowed == null ? Headers.writeCall(scope, method.isSafe(), presentId)
-                        : Headers.writeStrict(scope, method.isSafe(), presentId);
+                Map<String, String> own = allowed == null ? Headers.writeCall(scope, presentId)
+                        : Headers.writeStrict(scope, presentId);
                 if (scope.xid != null) {
                     Headers.NAMES.forEach(name -> headers.discardAll(key(name)));
                 }
@@ -75,7 +75,8 @@ public final class XidClientInterceptor implements ClientInterceptor {
                     return;
                 }
                 var strict = new StrictCall(scope, method.getFullMethodName(), method.isSafe());
-                strict.sending(own);
+                // Only a call that may write needs its id echoed.
+                strict.sending(method.isSafe() ? Map.of() : own);
                 try {
                     super.start(ending(strict, method.isSafe(), listener), headers);
                 } catch (RuntimeException error) {
@@ -91,7 +92,7 @@ public final class XidClientInterceptor implements ClientInterceptor {
         Consumer<Boolean> noteResponse = scope.noteCall(method.isSafe());
         return closing(listener, (status, headers) -> {
             noteResponse.accept(Headers.mayHaveWritten(method.isSafe(), headers.apply(Headers.WRITTEN)));
-            scope.noteIfRetryable(headers);
+            scope.noteMarks(headers);
             if (!headers.apply(StrictCall.ROLLBACK_ONLY_HEADER).isEmpty()) {
                 StrictCall.fail(scope, method.getFullMethodName(), "status " + status.getCode());
             }

@@ -29,9 +29,7 @@ final class XidConnection extends Forwarder {
         isUpdatable = statement != null && statement.getResultSetConcurrency() == ResultSet.CONCUR_UPDATABLE;
     }
 
-    static Connection wrap(Connection connection, XidDataSource.Container container, Runnable leaveGate)
-            throws SQLException {
-        var checkout = new Checkout(connection, container, leaveGate);
+    static Connection wrap(Connection connection, Checkout checkout) throws SQLException {
         // For what bypasses the wrapper, such as metadata queries and large objects.
         checkout.join();
         checkout.noteBegin();
@@ -68,16 +66,21 @@ final class XidConnection extends Forwarder {
             String sql = arguments == null ? prepared : (String) arguments[0];
             return checkout.execute(isUpdatable ? null : sql, statement, call);
         }
+        if (name.equals("addBatch")) {
+            checkout.noteBatch();
+        }
         if (owner != null) {
             return call.run();
         }
         return switch (name) {
             case "commit" -> checkout.commit(call);
             case "setAutoCommit" -> checkout.setAutoCommit((boolean) arguments[0], call);
-            case "rollback" -> arguments == null ? checkout.rollBack(call) : call.run();
-            case "setSavepoint" -> checkout.setSavepoint(call);
+            case "rollback" -> arguments == null ? checkout.rollBack(call) : checkout.rollBackTo(arguments[0], call);
+            case "setSavepoint" -> checkout.setSavepoint(arguments == null ? null : (String) arguments[0], call);
             case "close" -> checkout.close(call);
             case "abort" -> checkout.giveBack(call);
+            case "prepareStatement", "prepareCall" -> checkout.prepare((String) arguments[0], call);
+            case "createStatement" -> checkout.prepare(null, call);
             default -> call.run();
         };
     }

@@ -98,7 +98,7 @@ public final class XidContext {
      * runs as in {@link #local(Work)}. Any context is kept, so a job that is called inside a transaction joins it.
      */
     public static <T, E extends Exception> T job(Work<T, E> work) throws E {
-        return ownScope() == Scope.NONE ? in(Scope.JOB, work) : work.run();
+        return ownScope() == Scope.NONE ? in(Scope.ofJob(), work) : work.run();
     }
 
     /** Runs the action in the current context, or else as in {@link #local(Action)}. */
@@ -159,16 +159,19 @@ public final class XidContext {
     /**
      * Runs the action once the transaction has committed, or at once outside a transaction. It runs as in
      * {@link #local(Action)}, and its errors are only logged. A crash loses it; {@link Messages#publish} does not.
+     * If the thread's only open local transaction has written, the action also waits for that, and is dropped if that
+     * or the enclosing savepoint rolls back.
      *
      * @throws IllegalStateException if 10,000 hooks are waiting in this process, which makes the transaction roll back
      */
     public static void afterCommit(Action<?> action) {
-        Hook.register(scope(), Outcome.COMMITTED, action);
+        Scope scope = scope();
+        Hook.register(scope, Outcome.COMMITTED, action, LocalHooks.ofWritingTransaction(scope));
     }
 
     /** Like {@link #afterCommit}, for a rollback. Outside a transaction, the action never runs. */
     public static void afterRollback(Action<?> action) {
-        Hook.register(scope(), Outcome.ROLLED_BACK, action);
+        Hook.register(scope(), Outcome.ROLLED_BACK, action, null);
     }
 
     /** Returns a task that runs in the caller's current transaction, or in none, on any thread. */
@@ -204,7 +207,7 @@ public final class XidContext {
     /** Returns the current thread's context, for a framework that has callbacks before and after a task. */
     public static Snapshot capture() {
         Scope scope = ownScope();
-        return new Snapshot(scope == Scope.NONE && BackgroundJobs.isRunning() ? Scope.JOB : scope,
+        return new Snapshot(scope == Scope.NONE && BackgroundJobs.isRunning() ? Scope.ofJob() : scope,
                 HeldLock.current(), Effects.current());
     }
 
@@ -269,7 +272,7 @@ public final class XidContext {
         private <T, E extends Exception> T run(Work<T, E> work) throws E {
             Snapshot outer = install();
             try {
-                return work.run();
+                return Origin.asTask(work);
             } finally {
                 outer.install();
             }

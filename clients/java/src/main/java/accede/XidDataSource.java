@@ -24,6 +24,20 @@ public final class XidDataSource implements DataSource, Closeable {
 
         /** Called in the committing thread after each local commit. */
         void committed();
+
+        /** Whether the current thread's local transaction wraps a test, whose framework will roll it back. */
+        default boolean wrapsTest() {
+            return false;
+        }
+
+        /**
+         * Runs the hooks of a local commit, as soon as their statements would no longer join the transaction that has
+         * ended. Returns false to have them run when the connection is closed instead.
+         */
+        default boolean runAfterCommit(Runnable hooks) {
+            hooks.run();
+            return true;
+        }
     }
 
     private static final String NEEDS_PROXY = "an XidDataSource needs PostgreSQL, MySQL or MariaDB behind accede proxy";
@@ -32,6 +46,8 @@ public final class XidDataSource implements DataSource, Closeable {
     private final Container container;
     /** How the refusal of a database that cannot join ends. */
     private final String advice;
+    /** Whether an earlier connection has led to the proxy. */
+    private volatile boolean isProxied;
 
     /** Wraps a pool or another data source. */
     public XidDataSource(DataSource source) {
@@ -86,6 +102,9 @@ public final class XidDataSource implements DataSource, Closeable {
                 leaveGate.run();
             } catch (Throwable failure) {
                 leaveGate.run();
+                if (isProxied && failure instanceof SQLException error && ProxyOutage.isShownBy(error)) {
+                    ProxyOutage.noteUnsent(XidContext.scope());
+                }
                 throw failure;
             }
         }
@@ -95,7 +114,9 @@ public final class XidDataSource implements DataSource, Closeable {
         try {
             String foreign = ProxySession.foreignKind(connection);
             if (foreign == null) {
-                return XidConnection.wrap(connection, container, leaveGate);
+                var checkout = new Checkout(connection, container, leaveGate);
+                isProxied = checkout.isProxied();
+                return XidConnection.wrap(connection, checkout);
             }
             // It never waits for a global lock.
             leaveGate.run();

@@ -25,13 +25,15 @@ import java.util.function.Function;
  * work is not all in the transaction. A stream of events, or a body over 1 MiB, is released early, and later writes
  * are refused. A request that writes, and then throws or responds with an error, rolls the transaction back.
  * The 424 of a request that is rollback-only keeps the application's body.
- * A request that repeats a call which may have written gets 424, and does not reach the application.
+ * A request that repeats a call which may have written gets 424, and does not reach the application. With a safe
+ * method, it gets 424 once it has written. So does a request that may write, but is redirected before it has.
  *
  * <p>For asynchronous requests, register it with async support and for the dispatcher types REQUEST and ASYNC. Tasks
  * passed to {@link AsyncContext#start} run in the transaction of the thread that passes them.
  */
 public final class XidFilter implements Filter {
     private static final String EXCHANGE = Exchange.class.getName();
+    private static final String WAS_REFUSED = LostRequest.class.getName();
     private static final FilterChain NO_HANDLER = (request, response) -> { };
 
     private final Admission admission;
@@ -73,6 +75,29 @@ public final class XidFilter implements Filter {
         return this::filterAround;
     }
 
+    /**
+     * For a framework's integration: says that the request's handler has thrown. Under an XID and after a write, an
+     * exception handler then cannot turn that into a success.
+     */
+    public static void noteException(ServletRequest request, Throwable error) {
+        if (request.getAttribute(EXCHANGE) instanceof Exchange exchange) {
+            exchange.response.noteException(error);
+        }
+    }
+
+    /** An attribute keeps the mark for an error page, before which a container may drop the headers. */
+    private static void markRefusals(Scope scope, ServletRequest request, ServletResponse response) {
+        scope.lostRequest().ifPresent(lost -> {
+            lost.onRefusal(() -> {
+                request.setAttribute(WAS_REFUSED, true);
+                ((HttpServletResponse) response).setHeader(StrictCall.ROLLBACK_ONLY_HEADER, "1");
+            });
+            if (request.getAttribute(WAS_REFUSED) != null) {
+                lost.noteRefusal();
+            }
+        });
+    }
+
     private void filterAround(ServletRequest request, ServletResponse response, FilterChain chain)
             throws IOException, ServletException {
         if (XidContext.ownScope() != Scope.NONE) {
@@ -81,6 +106,7 @@ public final class XidFilter implements Filter {
         }
         var http = (HttpServletRequest) request;
         Scope scope = admission.around(headersOf(http), isSafe(http));
+        markRefusals(scope, request, response);
         XidContext.swap(scope);
         try {
             chain.doFilter(request, response);
@@ -122,6 +148,9 @@ public final class XidFilter implements Filter {
         } catch (IllegalArgumentException refused) {
             int status = refused instanceof Proofs.Unchecked ? BufferedResponse.FAILED_DEPENDENCY
                     : HttpServletResponse.SC_BAD_REQUEST;
+            if (Headers.hasLostXid(headersOf(http))) {
+                ((HttpServletResponse) response).setHeader(StrictCall.ROLLBACK_ONLY_HEADER, "1");
+            }
             BufferedResponse.sendText((HttpServletResponse) response, status, refused.getMessage());
             return;
         }
@@ -129,11 +158,13 @@ public final class XidFilter implements Filter {
             var exchange = new Exchange(scope, http, (HttpServletResponse) response);
             request.setAttribute(EXCHANGE, exchange);
             // Without the handler, the response is that of any request that is rollback-only.
-            boolean mayRun = isSafe(http) || exchange.permit.take();
+            boolean mayRun = exchange.permit.mayRun();
             exchange.dispatch(AsyncRequest.wrap(http, exchange), exchange.response, mayRun ? chain : NO_HANDLER);
             return;
         }
-        filterIn(scope, AsyncRequest.wrap(http, null), response, chain);
+        markRefusals(scope, request, response);
+        var watched = new WatchedResponse((HttpServletResponse) response, scope);
+        filterIn(scope, AsyncRequest.wrap(http, null), watched, chain);
     }
 
     private static void filterIn(Scope scope, ServletRequest request, ServletResponse response, FilterChain chain)

@@ -65,7 +65,7 @@ public final class XidHttpClient extends HttpClient {
     private HttpRequest withXid(HttpRequest request, StrictCall call) {
         boolean isSafe = Headers.SAFE_METHODS.contains(request.method());
         String presentId = request.headers().firstValue(StrictCall.ID_HEADER).orElse(null);
-        Map<String, String> own = allowed == null ? Headers.writeCall(XidContext.awaitScope(), isSafe, presentId)
+        Map<String, String> own = allowed == null ? Headers.writeCall(XidContext.awaitScope(), presentId)
                 : StrictCall.headers(request.method(), presentId);
         if (call != null) {
             call.sending(own);
@@ -84,7 +84,7 @@ public final class XidHttpClient extends HttpClient {
     }
 
     private boolean isWatched() {
-        return allowed != null && XidContext.current().isPresent();
+        return allowed != null && StrictCall.isNeeded();
     }
 
     private static <T> BodyHandler<T> heedingHeaders(HttpRequest request, BodyHandler<T> body) {
@@ -92,7 +92,7 @@ public final class XidHttpClient extends HttpClient {
         Consumer<Boolean> noteResponse = scope.noteCall(Headers.SAFE_METHODS.contains(request.method()));
         return scope.xid == null ? body : response -> {
             noteResponse.accept(StrictCall.mayHaveWritten(request.method(), values(response.headers())));
-            scope.noteIfRetryable(values(response.headers()));
+            scope.noteMarks(values(response.headers()));
             if (response.headers().firstValue(StrictCall.ROLLBACK_ONLY_HEADER).isPresent()) {
                 StrictCall.fail(scope, StrictCall.name(request.method(), request.uri().toString()),
                         "status " + response.statusCode());
@@ -105,8 +105,19 @@ public final class XidHttpClient extends HttpClient {
         return name -> String.join(",", headers.allValues(name));
     }
 
+    /** The page to which a gateway redirects may confirm the XID, although the request itself was never handled. */
+    private static void checkRedirects(StrictCall call, HttpResponse<?> response) {
+        response.previousResponse().ifPresent(redirect -> {
+            checkRedirects(call, redirect);
+            if (Headers.isFinalRedirect(redirect.statusCode())) {
+                call.check(redirect.request().method(), redirect.statusCode(), values(redirect.headers()));
+            }
+        });
+    }
+
     private void end(StrictCall call, HttpRequest request, HttpResponse<?> response) {
         try {
+            checkRedirects(call, response);
             call.check(request.method(), response.statusCode(), values(response.headers()));
         } catch (IllegalStateException refused) {
             // The caller never gets the body, which may be a stream.

@@ -73,11 +73,14 @@ public final class XidServerInterceptor implements ServerInterceptor {
             scope = admission.admit(name -> values(headers, name), call.getMethodDescriptor().isSafe(), false);
         } catch (IllegalArgumentException refused) {
             Status status = refused instanceof Proofs.Unchecked ? Status.ABORTED : Status.INVALID_ARGUMENT;
-            call.close(status.withDescription(refused.getMessage()), new Metadata());
+            boolean hasLostXid = Headers.hasLostXid(name -> values(headers, name));
+            call.close(status.withDescription(refused.getMessage()),
+                    hasLostXid ? WatchedCall.marked(new Metadata()) : new Metadata());
             return new ServerCall.Listener<>() { };
         }
         if (scope.xid == null) {
-            return startWithoutXid(scope, () -> next.startCall(call, headers));
+            var watched = new WatchedCall<>(scope, call);
+            return startWithoutXid(scope, watched::runPart, () -> next.startCall(watched, headers));
         }
         var buffered = new BufferedCall<>(scope, call);
         Metadata onward = scope.callId == null ? headers
@@ -89,11 +92,8 @@ public final class XidServerInterceptor implements ServerInterceptor {
                         : new ServerCall.Listener<>() { });
     }
 
-    private static <Q> Listener<Q> startWithoutXid(Scope scope, Work<ServerCall.Listener<Q>, RuntimeException> create) {
-        Executor inScope = part -> XidContext.in(scope, () -> {
-            part.run();
-            return null;
-        });
+    private static <Q> Listener<Q> startWithoutXid(
+            Scope scope, Executor inScope, Work<ServerCall.Listener<Q>, RuntimeException> create) {
         try {
             return new Listener<Q>(inScope, last -> {
                 try {

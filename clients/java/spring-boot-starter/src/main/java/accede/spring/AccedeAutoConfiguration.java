@@ -114,6 +114,16 @@ public final class AccedeAutoConfiguration {
                     DeferredSynchronization.replaceAll();
                 }
             }
+
+            @Override
+            public boolean wrapsTest() {
+                return Tests.isInManagedTransaction();
+            }
+
+            @Override
+            public boolean runAfterCommit(Runnable hooks) {
+                return CommitHooks.schedule(hooks);
+            }
         });
     }
 
@@ -238,11 +248,6 @@ public final class AccedeAutoConfiguration {
         @Bean
         static HandledExceptions accedeHandledExceptions() {
             return new HandledExceptions();
-        }
-
-        @Bean
-        static MappedInterceptor accedeHandledExceptionsInterceptor() {
-            return new MappedInterceptor(null, new HandledExceptions());
         }
 
         @Bean

@@ -1,6 +1,7 @@
 package accede.spring;
 
 import accede.OutcomeUnknownException;
+import accede.TransactionObservers;
 import accede.XidContext;
 import java.util.Collections;
 import java.util.IdentityHashMap;
@@ -88,7 +89,7 @@ final class DeferredSynchronization implements LocalSynchronization {
             target.afterCompletion(status);
             return;
         }
-        XidContext.afterCommit(() -> {
+        TransactionObservers.afterGlobalCommit(() -> {
             try {
                 target.afterCommit();
             } finally {

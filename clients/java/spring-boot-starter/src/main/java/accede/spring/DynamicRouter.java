@@ -12,6 +12,7 @@ import java.util.function.BiPredicate;
 import java.util.stream.Stream;
 import javax.sql.DataSource;
 import org.aopalliance.intercept.MethodInvocation;
+import org.springframework.util.ClassUtils;
 import org.springframework.util.ReflectionUtils;
 
 /**
@@ -26,6 +27,8 @@ import org.springframework.util.ReflectionUtils;
 final class DynamicRouter {
     private static final String BASE = "com.baomidou.dynamic.datasource.ds.AbstractRoutingDataSource";
     private static final String CHOOSE = "determineDataSource";
+    private static final String CONTEXT = "com.baomidou.dynamic.datasource.tx.TransactionContext";
+    private static final boolean IS_PRESENT = ClassUtils.isPresent(CONTEXT, DynamicRouter.class.getClassLoader());
 
     final DataSource proxy;
     private final DataSource router;
@@ -55,6 +58,26 @@ final class DynamicRouter {
                 && !Modifier.isFinal(type.getModifiers()) && Stream.of(CHOOSE, "getPrimary")
                         .map(method -> ReflectionUtils.findMethod(type, method))
                         .noneMatch(method -> method != null && Modifier.isFinal(method.getModifiers()));
+    }
+
+    /** Runs code outside any {@code @DSTransactional}, whose connections stay bound to the thread while they commit. */
+    static void runApart(Runnable code) {
+        Object transaction = IS_PRESENT ? callContext("getXID") : null;
+        if (transaction == null) {
+            code.run();
+            return;
+        }
+        callContext("unbind", transaction);
+        try {
+            code.run();
+        } finally {
+            callContext("bind", transaction);
+        }
+    }
+
+    private static Object callContext(String name, Object... arguments) {
+        Class<?> type = ClassUtils.resolveClassName(CONTEXT, DynamicRouter.class.getClassLoader());
+        return ReflectionUtils.invokeMethod(ClassUtils.getMethod(type, name, (Class<?>[]) null), null, arguments);
     }
 
     /** Passes on the member that serves a call without {@code @DS}, and its name, unless it needs no hook. */

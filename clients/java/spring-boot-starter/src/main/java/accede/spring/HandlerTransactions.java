@@ -1,11 +1,11 @@
 package accede.spring;
 
+import accede.Work;
 import java.lang.reflect.Method;
 import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
 import java.util.Set;
-import java.util.concurrent.Callable;
 import org.aopalliance.intercept.MethodInterceptor;
 import org.springframework.aop.Advisor;
 import org.springframework.aop.support.AopUtils;
@@ -24,7 +24,7 @@ final class HandlerTransactions {
      * Runs a handler as a callback's thread would. {@code NOT_SUPPORTED} would suspend only one manager's transaction,
      * and leave the session of open-in-view, whose changes the handler's commit would flush as ordinary writes.
      */
-    static Object apart(Callable<Object> handler) throws Exception {
+    static <E extends Exception> Object apart(Work<Object, E> handler) throws E {
         boolean isSynchronized = TransactionSynchronizationManager.isSynchronizationActive();
         List<TransactionSynchronization> synchronizations =
                 isSynchronized ? TransactionSynchronizationManager.getSynchronizations() : List.of();
@@ -37,7 +37,7 @@ final class HandlerTransactions {
         Map<Object, Object> resources = new HashMap<>(TransactionSynchronizationManager.getResourceMap());
         resources.keySet().forEach(TransactionSynchronizationManager::unbindResourceIfPossible);
         try {
-            return handler.call();
+            return handler.run();
         } finally {
             resources.forEach(TransactionSynchronizationManager::bindResource);
             TransactionSynchronizationManager.setCurrentTransactionName(name);

@@ -2,7 +2,6 @@ package accede.spring;
 
 import accede.StrictCall;
 import accede.Xid;
-import accede.XidContext;
 import feign.Capability;
 import feign.Client;
 import feign.Feign;
@@ -66,7 +65,7 @@ public final class StrictCapability implements Capability {
             if (LAST.get() != null) {
                 return send(client, request, options, LAST.get());
             }
-            if (XidContext.current().isEmpty()) {
+            if (!StrictCall.isNeeded()) {
                 return client.execute(with(request, StrictCall.headers(method)), options);
             }
             // The builder has replaced the handler, so each request is a call of its own.
@@ -203,7 +202,7 @@ public final class StrictCapability implements Capability {
 
     /** Makes a call. A handler that may fall back can return although its request has failed, or was never sent. */
     Object watch(String name, boolean mayFallBack, MethodHandler handler, Object[] arguments) throws Throwable {
-        if (XidContext.current().isEmpty()) {
+        if (!StrictCall.isNeeded()) {
             return handler.invoke(arguments);
         }
         // An interceptor may call another client, for example for a token.

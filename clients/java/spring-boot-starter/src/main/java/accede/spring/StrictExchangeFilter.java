@@ -58,7 +58,7 @@ final class StrictExchangeFilter implements ExchangeFilterFunction {
         var own = new HashMap<String, String>();
         ClientRequest sent = ClientRequest.from(request)
                 .headers(headers -> own.putAll(StrictInterceptor.addXid(request.method().name(), headers))).build();
-        if (XidContext.current().isEmpty()) {
+        if (!StrictCall.isNeeded()) {
             return next.exchange(sent);
         }
         var call = StrictCall.begin(request.method().name(), request.url());

@@ -2,7 +2,6 @@ package accede.spring;
 
 import accede.StrictCall;
 import accede.Xid;
-import accede.XidContext;
 import java.io.IOException;
 import java.io.InputStream;
 import java.util.ArrayList;
@@ -42,7 +41,7 @@ public final class StrictInterceptor implements ClientHttpRequestInterceptor, Or
     public ClientHttpResponse intercept(HttpRequest request, byte[] body, ClientHttpRequestExecution execution)
             throws IOException {
         // With two of these on a client, the later one is the application's own, so its statuses count.
-        if (XidContext.current().isEmpty() || request.getAttributes().put(ALLOWED, allowed) != null) {
+        if (!StrictCall.isNeeded() || request.getAttributes().put(ALLOWED, allowed) != null) {
             addXid(request.getMethod().name(), request.getHeaders());
             return execution.execute(request, body);
         }
