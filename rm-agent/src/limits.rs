@@ -69,6 +69,10 @@ pub(crate) const GUARD_TURN: Duration = Duration::from_secs(2);
 /// election.
 pub(crate) const TURN_RECONNECT: Duration = Duration::from_secs(3);
 
+/// How long the coordinator may leave a question unanswered before ordinary writes stop asking it for
+/// their turns.
+pub(crate) const TURN_SILENCE: Duration = Duration::from_millis(400);
+
 /// How long a row's owner waits for a spare connection before its waiters must give up theirs.
 pub(crate) const SPARE_CONNECTION_WAIT: Duration = Duration::from_secs(2);
 

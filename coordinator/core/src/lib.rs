@@ -65,6 +65,7 @@ mod timeline;
 mod transaction;
 mod transactions;
 mod turn;
+pub mod turn_queues;
 mod worker;
 
 pub use callback_action::{ActionDefinition, ActionEnd, AddAction, CallbackAction, EndAction};

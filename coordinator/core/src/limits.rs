@@ -204,3 +204,16 @@ const _: () = {
     assert!(RETENTION_TRANSACTIONS >= MIN_RETENTION_TRANSACTIONS);
     assert!(BACKOFF_FIRST_MS < BACKOFF_CAP_MS);
 };
+
+/// The most turns at rows that are held or waited for. Further writers go ahead without one.
+pub(crate) const MAX_TURNS: usize = 1_000_000;
+
+/// The most writers that wait for their turn at one row. Further ones go ahead.
+pub(crate) const MAX_TURN_WAITERS: usize = 10_000;
+
+/// How long a queue stands still before its waiters go ahead, although their locks are unlikely to
+/// be the cause, in milliseconds.
+pub(crate) const BLOCKED_PATIENCE_MS: u64 = 2_000;
+
+/// How long a transaction counts as blocked after a report that it is, in milliseconds.
+pub(crate) const BLOCKED_REPORT_GAP_MS: u64 = 250;

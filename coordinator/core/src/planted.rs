@@ -144,11 +144,13 @@ pub enum Bug {
     ResentBeginIsNew,
     /// Bug: a late release frees a call that another attempt has by now.
     AnyAttemptReleases,
+    /// Bug: waiters go ahead while any holder of their turn is blocked, even behind another holder.
+    BlockedSharerOpensQueue,
 }
 
 impl Bug {
     /// Every bug.
-    pub const ALL: [Self; 60] = [
+    pub const ALL: [Self; 61] = [
         Self::LockLostInSnapshot,
         Self::DeadlineLostInSnapshot,
         Self::LateOutcomeCounts,
@@ -209,6 +211,7 @@ impl Bug {
         Self::NewLeaderGrantsCalls,
         Self::ResentBeginIsNew,
         Self::AnyAttemptReleases,
+        Self::BlockedSharerOpensQueue,
     ];
 
     /// Returns the bug's display name.
@@ -275,6 +278,7 @@ impl Bug {
             Self::NewLeaderGrantsCalls => "new-leader-grants-calls",
             Self::ResentBeginIsNew => "resent-begin-is-new",
             Self::AnyAttemptReleases => "any-attempt-releases",
+            Self::BlockedSharerOpensQueue => "blocked-sharer-opens-queue",
         }
     }
 }

@@ -103,17 +103,8 @@ pub const POOL_WAITS_KEPT_MS: u64 = 500;
 /// How long a transaction is kept out of a pool that has a connection for each of its users, in
 /// milliseconds.
 pub const POOL_PATIENCE_MS: u64 = 2_000;
-/// The most turns at rows that are held or waited for. Further writers go ahead without one.
-pub(crate) const TURNS: usize = 1_000_000;
-/// The most writers that wait for their turn at one row. Further ones go ahead.
-pub(crate) const TURN_WAITERS: usize = 10_000;
 /// How often the waits for turns are searched for deadlocks and timeouts.
 pub(crate) const TURN_REVIEW: Duration = Duration::from_millis(50);
-/// How long a transaction is blocked in its database before those who wait for its turn go ahead,
-/// although their known locks should not be the cause, in milliseconds.
-pub(crate) const BLOCKED_PATIENCE_MS: u64 = 2_000;
-/// How long a transaction counts as blocked after a report that it is, in milliseconds.
-pub(crate) const BLOCKED_REPORT_GAP_MS: u64 = 250;
 /// How often an agent is told again that a table is busy, in milliseconds.
 pub(crate) const BUSY_TABLE_REPEAT_MS: u64 = 1_000;
 /// For how many tables that is remembered in each session.

@@ -3418,7 +3418,7 @@ pub mod pools_server {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TurnRequest {
-    #[prost(oneof = "turn_request::Body", tags = "1, 2, 3, 4")]
+    #[prost(oneof = "turn_request::Body", tags = "1, 2, 3, 4, 5")]
     pub body: ::core::option::Option<turn_request::Body>,
 }
 /// Nested message and enum types in `TurnRequest`.
@@ -3435,6 +3435,8 @@ pub mod turn_request {
         /// The response is `awaited`.
         #[prost(message, tag = "4")]
         AskAwaited(super::AskAwaited),
+        #[prost(message, tag = "5")]
+        Blockers(super::Blockers),
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -3486,14 +3488,31 @@ pub struct TakeTurn {
     pub wait_limit_ms: u32,
     #[prost(enumeration = "LocalLocks", tag = "8")]
     pub local_locks: i32,
+    /// The local transaction's session in its database, or 0 if `Blockers` would not name it.
+    #[prost(int64, tag = "9")]
+    pub database_session: i64,
 }
-/// A ticket's transaction can no longer undo the row, so its turn or its wait has ended.
+/// Who is in the way of a transaction that is reported with `BranchBlocked`. A waiter among them goes
+/// ahead at once, and the others keep their places.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Blockers {
+    #[prost(fixed64, tag = "1")]
+    pub xid: u64,
+    /// The sessions in its database that it waits for, directly or not.
+    #[prost(int64, repeated, tag = "2")]
+    pub database_sessions: ::prost::alloc::vec::Vec<i64>,
+}
+/// A ticket's transaction can no longer undo the row, so its turn has ended. If the ticket was still
+/// waiting, its statement must fail.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TurnEnded {
     #[prost(uint64, tag = "1")]
     pub ticket: u64,
     #[prost(bool, tag = "2")]
     pub is_rolled_back: bool,
+    /// Instead, the wait was refused to end a deadlock.
+    #[prost(bool, tag = "3")]
+    pub is_deadlocked: bool,
 }
 /// Writers have collided in this table, and an agent cannot see that by itself. For a while, it
 /// should wait for the response to each request in the table.

@@ -121,7 +121,8 @@ impl Pipe {
     /// session is idle afterward, unless the failure is fatal.
     pub(super) async fn drive<T>(
         &mut self,
-        (server, cancels): (&mut Server, &Cancels),
+        (client, server): (&mut Link, &mut Server),
+        cancels: &Cancels,
         call: impl Future<Output = Result<T, sqlx::Error>>,
     ) -> Result<T, Failure> {
         let cancelable = cancels.register(&server.connection_id.to_le_bytes());
@@ -133,6 +134,11 @@ impl Pipe {
                 result = &mut call => break result,
                 first = self.next_frame() => first.map_err(|_| closed())?,
                 () = cancelable.requested(), if !is_canceled => {
+                    is_canceled = true;
+                    continue;
+                }
+                // Otherwise a write would still run after its wait, and then hold its row.
+                () = client.until_gone(), if !is_canceled => {
                     is_canceled = true;
                     continue;
                 }

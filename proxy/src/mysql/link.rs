@@ -56,6 +56,16 @@ impl Link {
         Ok(())
     }
 
+    /// Completes when the peer has disconnected, unless it has sent much before that. Safe to cancel.
+    pub(super) async fn until_gone(&mut self) {
+        while self.input.len() < CHUNK_BYTES {
+            if self.is_gone || self.fill().await.is_err() {
+                return;
+            }
+        }
+        std::future::pending().await
+    }
+
     /// Frees a large buffer between commands.
     pub(super) fn shrink(&mut self) {
         if self.is_large && self.input.is_empty() {

@@ -17,6 +17,7 @@ use accede_proxy_wire::{
 };
 use accede_rm_agent::{
     Error,
+    proxied::Savepoint,
     proxied::{self, Connection, Duplicate, Local, Mode, Sent, Tracker},
     sqlx,
 };
@@ -167,6 +168,10 @@ impl Rules for Sql<'_> {
     fn note(&self, event: Event<'_>) {
         match event {
             Event::Snapshot(snapshot) => self.tracker.note_snapshot(snapshot),
+            Event::Backend(backend) => self.tracker.note_backend(backend),
+            Event::Savepoint => self.tracker.note_savepoint(Savepoint::Set),
+            Event::Release => self.tracker.note_savepoint(Savepoint::Release),
+            Event::RolledBack => self.tracker.note_savepoint(Savepoint::RollBackTo),
             Event::RollbackToSavepoint => self.tracker.note_unlocked(),
             Event::NothingInserted => self.tracker.note_nothing_inserted(),
             Event::End => self.tracker.end(&self.shared.branches()),
@@ -319,7 +324,9 @@ impl<'a> Relay<'a> {
         {
             tokio::select! {
                 biased;
-                () = &mut wait => self.session.end_wait(Ok(())),
+                waited = &mut wait => {
+                    self.session.end_wait(waited.map_err(|error| sqlstate::for_client(&error)));
+                }
                 () = cancelable.requested() => self.session.end_wait(Err(canceled())),
                 () = self.exchange() => self.session.advance()?,
             }

@@ -1,7 +1,7 @@
 //! The traits that hide database differences from the agent's shared pool and transaction code.
 //! Each database implements them in its own directory.
 
-use std::{collections::HashSet, sync::Arc, time::Instant};
+use std::{sync::Arc, time::Instant};
 
 use accede_connect::Login;
 use accede_proto::Xid;
@@ -42,6 +42,7 @@ use crate::{
         table,
     },
     context::Kind,
+    engine::transaction::watch::Waiting,
     error::Error,
     limits,
     registrar::{Registered, RowLocks},
@@ -290,7 +291,7 @@ pub(crate) trait Dialect: Poolable + Driver {
 
     /// Asks the database which sessions are waiting for a lock. Returns `None` if there is no
     /// answer.
-    fn waiting_sessions(pool: &AtPool<Self>) -> BoxFuture<'_, Option<HashSet<i64>>>;
+    fn waiting_sessions(pool: &AtPool<Self>) -> BoxFuture<'_, Option<Waiting>>;
 
     /// The connection cache for this kind of transaction, or `None` for the application's default
     /// cache.

@@ -16,7 +16,6 @@ mod spare;
 pub(crate) mod start_check;
 
 use std::{
-    collections::HashSet,
     fmt,
     sync::{Arc, Once},
     time::Duration,
@@ -59,6 +58,7 @@ use super::{
 use crate::{
     at::access::{Access, Syntax, written_table},
     context::Kind,
+    engine::transaction::watch::Waiting,
     error::{Error, sqlx_form::for_application},
     limits,
     registrar::Registrar,
@@ -583,7 +583,7 @@ impl<DB: Dialect> Watched for AtPool<DB> {
         &self.inner.waiters
     }
 
-    fn waiting_sessions(&self) -> BoxFuture<'_, Option<HashSet<i64>>> {
+    fn waiting_sessions(&self) -> BoxFuture<'_, Option<Waiting>> {
         DB::waiting_sessions(self)
     }
 }

@@ -1,9 +1,6 @@
 //! The implementation of `Dialect` for MariaDB and MySQL.
 
-use std::{
-    collections::HashSet,
-    sync::{Arc, atomic::Ordering},
-};
+use std::sync::{Arc, atomic::Ordering};
 
 use accede_connect::Login;
 use accede_proto::Xid;
@@ -34,6 +31,7 @@ use crate::{
         table::Table,
     },
     context::Kind,
+    engine::transaction::watch::Waiting,
     engine::{
         bound,
         dialect::{Dialect, DirectResult, Failed, Joined, Options, Step, Written},
@@ -86,7 +84,7 @@ impl Dialect for MySql {
     }
 
     /// Whether the session waits for a lock. The query needs the PROCESS privilege.
-    fn waiting_sessions(pool: &AtPool) -> BoxFuture<'_, Option<HashSet<i64>>> {
+    fn waiting_sessions(pool: &AtPool) -> BoxFuture<'_, Option<Waiting>> {
         Box::pin(super::waiting::sessions(pool))
     }
 

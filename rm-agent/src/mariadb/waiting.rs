@@ -1,17 +1,17 @@
 //! Lists the sessions that wait for a row lock.
 
-use std::collections::HashSet;
-
 use sqlx::{AssertSqlSafe, Row as _, mysql::MySqlRow};
 
 use super::{AtPool, connection::PooledConnection, session};
+use crate::engine::transaction::watch::Waiting;
 
 /// Returns `None` if the user lacks the PROCESS privilege, or if the answer is outdated.
-pub(super) async fn sessions(pool: &AtPool) -> Option<HashSet<i64>> {
+pub(super) async fn sessions(pool: &AtPool) -> Option<Waiting> {
     let query = "SELECT CAST(trx_mysql_thread_id AS SIGNED) FROM information_schema.INNODB_TRX \
                  WHERE trx_state = 'LOCK WAIT'";
     let rows = read_current(pool, query).await.ok()??;
-    rows.iter().map(|row| row.try_get(0).ok()).collect()
+    let waiter = |row: &MySqlRow| Some((row.try_get(0).ok()?, Vec::new()));
+    rows.iter().map(waiter).collect()
 }
 
 /// Runs a query of InnoDB's list of transactions. Returns `None` if that list is outdated.

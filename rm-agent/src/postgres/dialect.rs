@@ -1,6 +1,6 @@
 //! Implements the agent's `Dialect` trait for PostgreSQL.
 
-use std::{collections::HashSet, sync::Arc};
+use std::sync::Arc;
 
 use accede_connect::Login;
 use accede_proto::Xid;
@@ -18,6 +18,7 @@ use crate::{
         table::Table,
     },
     context::Kind,
+    engine::transaction::{turns::Savepoint, watch::Waiting},
     engine::{
         bound,
         dialect::{Dialect, DirectResult, Failed, Joined, Options, Step, Written},
@@ -57,11 +58,14 @@ impl Dialect for Postgres {
         Box::pin(super::start_check::check_fences(pool.phase_two()))
     }
 
-    fn waiting_sessions(pool: &AtPool) -> BoxFuture<'_, Option<HashSet<i64>>> {
+    fn waiting_sessions(pool: &AtPool) -> BoxFuture<'_, Option<Waiting>> {
         Box::pin(async move {
-            let query = "SELECT pid::int8 FROM pg_catalog.pg_locks WHERE NOT granted";
+            let query = "SELECT pid::int8, pg_catalog.pg_blocking_pids(pid)::int8[] \
+                         FROM pg_catalog.pg_locks WHERE NOT granted";
             let rows = sqlx::raw_sql(query).fetch_all(pool.phase_two()).await;
-            rows.ok()?.iter().map(|row| row.try_get(0).ok()).collect()
+            let waiter =
+                |row: &sqlx::postgres::PgRow| Some((row.try_get(0).ok()?, row.try_get(1).ok()?));
+            rows.ok()?.iter().map(waiter).collect()
         })
     }
 
@@ -117,6 +121,11 @@ impl Dialect for Postgres {
         command: &'c SavepointCommand,
     ) -> BoxFuture<'c, Result<(), sqlx::Error>> {
         if let Some(branch) = &mut connection.branch {
+            branch.turns.note_savepoint(match command {
+                SavepointCommand::Set(_) => Savepoint::Set,
+                SavepointCommand::Release(_) => Savepoint::Release,
+                SavepointCommand::RollBackTo(_) => Savepoint::RollBackTo,
+            });
             branch.own.names.invalidate_planner();
             if branch.own.capture.is_some() && matches!(command, SavepointCommand::RollBackTo(_)) {
                 return Box::pin(connection.resume_capture());

@@ -2,7 +2,7 @@
 //!
 //! A writer joins a turn's holders without awaiting a response, unless another transaction has the same
 //! row in this process, or the coordinator has lately reported the table as busy. So a quiet table costs
-//! no round trip. Nothing here can fail: in any trouble, a writer goes ahead.
+//! no round trip. A wait fails only if the coordinator refuses it. In any other trouble, a writer goes ahead.
 
 use std::{
     collections::{BTreeMap, HashMap, hash_map::Entry},
@@ -12,7 +12,9 @@ use std::{
 
 use accede_proto::{
     Xid,
-    v1::{AskAwaited, TakeTurn, TurnRequest, turn_event::Body as Event, turn_request::Body},
+    v1::{
+        AskAwaited, Blockers, TakeTurn, TurnRequest, turn_event::Body as Event, turn_request::Body,
+    },
 };
 use parking_lot::Mutex;
 use tokio::{
@@ -20,13 +22,14 @@ use tokio::{
     time::timeout,
 };
 
+use super::{RefusalCode, Refused};
 use crate::{clock, limits};
 
 /// The requests of a session, in the order in which they must be sent.
 pub(crate) type Requests = mpsc::UnboundedReceiver<TurnRequest>;
 
-/// Completes when a wait for a turn is over.
-pub(crate) type Granted = oneshot::Receiver<()>;
+/// Completes when a wait for a turn is over, with a value only if it was refused.
+pub(crate) type Granted = oneshot::Receiver<Refused>;
 
 #[derive(Debug)]
 enum Link {
@@ -60,10 +63,12 @@ pub struct Turns(Mutex<State>);
 #[derive(Debug)]
 struct State {
     link: Link,
+    /// When the coordinator was asked for a sign of life, if it has sent nothing since.
+    pinged: Option<Instant>,
     last_number: u64,
     tickets: BTreeMap<u64, Ticket>,
     /// The tickets that do not hold their turn yet. Dropping a sender wakes its waiter.
-    waiters: BTreeMap<u64, oneshot::Sender<()>>,
+    waiters: BTreeMap<u64, oneshot::Sender<Refused>>,
     /// The tickets for each row, by its [`id`].
     rows: HashMap<u64, Vec<u64>>,
     /// How many tickets each table has, by its [`id`].
@@ -82,10 +87,23 @@ fn id(resource: &str, name: impl Hash) -> u64 {
     hasher.finish()
 }
 
+fn refusal(is_deadlocked: bool) -> Refused {
+    if is_deadlocked {
+        let message = "waiting for the row would deadlock, because its owner waits for this global \
+                       transaction; roll back and retry";
+        Refused::new(RefusalCode::Deadlock, message)
+    } else {
+        let message = "the global transaction ended while this statement waited for a row; \
+                       `accede tx why` shows the reason";
+        Refused::new(RefusalCode::AlreadyDecided, message)
+    }
+}
+
 impl Turns {
     pub(crate) fn new() -> Self {
         Self(Mutex::new(State {
             link: Link::Down(clock::now()),
+            pinged: None,
             last_number: 0,
             tickets: BTreeMap::new(),
             waiters: BTreeMap::new(),
@@ -102,7 +120,7 @@ impl Turns {
     pub(crate) fn connect(&self, opening: Body) -> Requests {
         let (sender, requests) = mpsc::unbounded_channel();
         let mut state = self.0.lock();
-        state.link = Link::Up(sender);
+        (state.link, state.pinged) = (Link::Up(sender), None);
         state.send(opening);
         let all = state.tickets.values().map(|it| it.request.clone());
         let (waiters, mut holders): (Vec<_>, Vec<_>) =
@@ -134,9 +152,14 @@ impl Turns {
 
     pub(crate) fn handle(&self, event: Event) {
         let mut state = self.0.lock();
+        state.pinged = None;
         match event {
             Event::Proceed(ticket) => drop(state.waiters.remove(&ticket)),
             Event::Ended(ended) => {
+                if let Some(waiter) = state.waiters.remove(&ended.ticket) {
+                    // The statement may have been canceled meanwhile.
+                    let _ = waiter.send(refusal(ended.is_deadlocked));
+                }
                 let removed = state.remove(ended.ticket).filter(|_| ended.is_rolled_back);
                 let places = removed.into_iter().flat_map(|ticket| ticket.places);
                 (state.rollbacks).extend(places.map(|(_, table)| (table, clock::now())));
@@ -184,7 +207,9 @@ impl Turns {
         );
         let others = state.rows.get(&row).into_iter().flatten();
         let mut others = others.peekable();
-        let has_rival = others.peek().is_some() || state.is_busy(table);
+        // An ordinary write goes on without the coordinator, unless its row is known to be taken.
+        let is_busy = state.is_busy(table) && (request.xid != 0 || !state.is_silent());
+        let has_rival = others.peek().is_some() || is_busy;
         let is_holder = others.any(|ticket| {
             !state.waiters.contains_key(ticket) && state.tickets[ticket].has_writer_of(&request)
         });
@@ -216,15 +241,33 @@ impl Turns {
     }
 
     /// Waits for a turn, but not for long without a coordinator.
-    pub(crate) async fn wait(&self, ticket: u64, granted: &mut Granted) {
-        while timeout(limits::TURN_RECONNECT / 4, &mut *granted)
-            .await
-            .is_err()
-        {
-            if self.0.lock().is_unavailable() {
-                return self.give_back(ticket);
+    ///
+    /// # Errors
+    /// If its transaction has ended, or is the victim of a deadlock.
+    pub(crate) async fn wait(&self, ticket: u64, granted: &mut Granted) -> Result<(), Refused> {
+        loop {
+            if let Ok(ended) = timeout(limits::TURN_SILENCE / 4, &mut *granted).await {
+                return ended.map_or(Ok(()), Err);
+            }
+            let mut state = self.0.lock();
+            let is_unrivaled = state.is_unrivaled_ordinary(ticket);
+            if state.is_unavailable() || is_unrivaled && state.is_silent() {
+                state.give_back(ticket);
+                return Ok(());
+            }
+            if is_unrivaled && state.pinged.is_none() {
+                state.pinged = Some(clock::now());
+                state.send(Body::AskAwaited(AskAwaited::default()));
             }
         }
+    }
+
+    /// Tells the queues which sessions of the database are in a transaction's way.
+    pub(crate) fn note_blockers(&self, xid: Xid, database_sessions: Vec<i64>) {
+        self.0.lock().send(Body::Blockers(Blockers {
+            xid: xid.as_u64(),
+            database_sessions,
+        }));
     }
 
     pub(crate) fn give_back(&self, ticket: u64) {
@@ -312,6 +355,20 @@ impl State {
             Link::Up(_) => false,
             Link::Off => true,
         }
+    }
+
+    /// Whether the coordinator is gone or hangs, long before its keepalive would show that.
+    fn is_silent(&self) -> bool {
+        let is_overdue = |pinged| clock::now() >= pinged + limits::TURN_SILENCE;
+        !matches!(self.link, Link::Up(_)) || self.pinged.is_some_and(is_overdue)
+    }
+
+    /// Whether this is an ordinary write that waits only because its table is busy.
+    fn is_unrivaled_ordinary(&self, ticket: u64) -> bool {
+        self.tickets.get(&ticket).is_some_and(|own| {
+            let mut all = own.places.iter().flat_map(|(row, _)| &self.rows[row]);
+            all.all(|ticket| self.tickets[ticket].request.xid == 0)
+        })
     }
 
     fn waiters_in(&self, resource: &str) -> impl Iterator<Item = u64> {

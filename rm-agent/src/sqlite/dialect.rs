@@ -1,6 +1,6 @@
 //! Implements the agent's `Dialect` trait for SQLite.
 
-use std::{collections::HashSet, str::FromStr as _, sync::Arc};
+use std::{str::FromStr as _, sync::Arc};
 
 use accede_connect::Login;
 use futures_util::future::BoxFuture;
@@ -15,6 +15,7 @@ use crate::engine::transaction::{keywords::mentions, modes::Modes, ordinary::tex
 use crate::{
     at::savepoint::SavepointCommand,
     context::Kind,
+    engine::transaction::watch::Waiting,
     engine::{
         dialect::{Dialect, DirectResult, Failed, Joined, Options, Step, Written},
         pool::{
@@ -68,7 +69,7 @@ impl Dialect for Sqlite {
 
     /// Never reports a branch as blocked: on SQLite it waits only for the write lock at its start,
     /// so there is nothing to query.
-    fn waiting_sessions(_: &AtPool) -> BoxFuture<'_, Option<HashSet<i64>>> {
+    fn waiting_sessions(_: &AtPool) -> BoxFuture<'_, Option<Waiting>> {
         Box::pin(std::future::ready(None))
     }
 

@@ -6,6 +6,8 @@
 //! and all work must finish. Throughout, an oracle checks the invariants, one per file. It treats
 //! each response as binding, and a lost response as an unknown outcome.
 //!
+//! Each seed then also plays a rush of orders through the turn queues.
+//!
 //! A seed always produces the same run, so any failure can be replayed.
 
 mod agent;
@@ -24,6 +26,7 @@ mod oracle;
 mod planted;
 mod random;
 mod runner;
+mod rush;
 mod sender;
 mod trace;
 mod work;

@@ -12,6 +12,7 @@ use std::{
 
 use crate::{
     oracle::Violation,
+    rush,
     trace::Trace,
     world::{Run, World},
 };
@@ -35,7 +36,11 @@ pub fn run_traced(seed: u64) -> (Run, String) {
 }
 
 fn run_with(seed: u64, trace: &Trace) -> Run {
-    let world = || World::new(seed, trace.clone()).run();
+    let world = || {
+        let run = World::new(seed, trace.clone()).run();
+        let violation = run.violation.or_else(|| rush::run(seed, trace));
+        Run { violation, ..run }
+    };
     catch_unwind(AssertUnwindSafe(world)).unwrap_or_else(|panic| {
         let violation = Violation {
             invariant: "no_panic",

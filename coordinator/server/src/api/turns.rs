@@ -2,9 +2,13 @@
 
 use std::sync::Arc;
 
-use accede_core::{Resource, Xid};
+use accede_core::{
+    Resource, Xid,
+    turn_queues::{self, Id, LocalLocks, Row, Writer},
+};
 use accede_proto::v1::{
-    Awaited, TakeTurn, TurnEvent, TurnRequest, turn_event, turn_request::Body, turns_server::Turns,
+    self, Awaited, TakeTurn, TurnEvent, TurnRequest, turn_event, turn_request::Body,
+    turns_server::Turns,
 };
 use tokio::time::sleep;
 use tonic::{Request, Response, Status, Streaming};
@@ -14,7 +18,6 @@ use crate::{
     access::Caller,
     context::ServerContext,
     limits::{RESOURCES_PER_AGENT, TURN_REVIEW},
-    waits::turns::{self, Id, Row, Writer},
     wire::{
         convert::{self, Checked},
         output::{Output, OutputStream},
@@ -113,15 +116,20 @@ impl Session {
                 ticket: ask.ticket,
                 is_awaited: Xid::new(ask.xid).is_some_and(|xid| waits.is_awaited(xid)),
             })),
+            Body::Blockers(blockers) => {
+                if let Some(xid) = Xid::new(blockers.xid) {
+                    waits.note_blockers(now, xid, blockers.database_sessions);
+                }
+            }
             Body::Open(_) => {}
         }
     }
 
     /// Returns `None` for an invalid request, which goes ahead like any other in trouble.
-    fn request(&self, take: &TakeTurn) -> Option<turns::Request> {
+    fn request(&self, take: &TakeTurn) -> Option<turn_queues::Request> {
         let resource = self.resources.iter().find(|it| ***it == take.resource)?;
         let local = Writer::Local(self.id(take.local_transaction));
-        Some(turns::Request {
+        Some(turn_queues::Request {
             ticket: self.id(take.ticket),
             writer: Xid::new(take.xid).map_or(local, Writer::Global),
             row: Row {
@@ -130,7 +138,12 @@ impl Session {
             },
             table: convert::name("table", take.table.clone()).ok()?.into(),
             limit_ms: take.wait_limit_ms.into(),
-            local_locks: take.local_locks(),
+            local_locks: match take.local_locks() {
+                v1::LocalLocks::None => LocalLocks::None,
+                v1::LocalLocks::Known => LocalLocks::Known,
+                v1::LocalLocks::Unknown => LocalLocks::Unknown,
+            },
+            database_session: Some(take.database_session).filter(|session| *session != 0),
         })
     }
 }
@@ -140,7 +153,10 @@ async fn review(context: Arc<ServerContext>) {
     loop {
         sleep(TURN_REVIEW).await;
         let (state, now) = (context.state.read(), context.clock.at());
-        if !context.lock_waits.review_turns(&state, now) {
+        if !context
+            .lock_waits
+            .review_turns(&state, &context.victims, now)
+        {
             return;
         }
     }

@@ -10,13 +10,13 @@ mod pools;
 mod report;
 #[cfg(test)]
 mod tests;
-pub(crate) mod turns;
+mod turns;
 
 use std::{cmp::Reverse, collections::HashMap, sync::Arc};
 
 use accede_core::{
     Blocked, Command, LockKey, ProcessId, Resource, RollBackReason, State, Timestamp, Transaction,
-    Xid,
+    Xid, turn_queues,
 };
 use accede_proto::{
     retryable,
@@ -35,6 +35,7 @@ use self::{
 };
 use crate::{
     limits::{DATABASE_WAITS_KEPT_MS, DATABASE_WAITS_SHOWN, DEADLOCK_REPORT_AGE_MS},
+    victims::DeadlockVictims,
     wire::output::Output,
 };
 
@@ -133,7 +134,7 @@ impl LockWaits {
         if state.transaction(xid).is_some() {
             let mut table = self.table.lock();
             table.pools.note_blocked(xid, now);
-            table.turns.note_blocked(xid, now);
+            table.turns.note_blocked(xid, None, now);
         }
     }
 
@@ -227,11 +228,16 @@ impl LockWaits {
     }
 
     /// Returns whether the caller must start to call [`review_turns`](Self::review_turns).
-    pub(crate) fn take_turn(&self, state: &State, now: Timestamp, request: turns::Request) -> bool {
+    pub(crate) fn take_turn(
+        &self,
+        state: &State,
+        now: Timestamp,
+        request: turn_queues::Request,
+    ) -> bool {
         self.with_turns(state, |turns, view| turns.take(request, view, now))
     }
 
-    pub(crate) fn give_back_turn(&self, state: &State, now: Timestamp, ticket: turns::Id) {
+    pub(crate) fn give_back_turn(&self, state: &State, now: Timestamp, ticket: turn_queues::Id) {
         self.with_turns(state, |turns, view| turns.give_back(ticket, view, now));
     }
 
@@ -242,11 +248,24 @@ impl LockWaits {
         });
     }
 
-    /// Lets the waiters go ahead that are in trouble. Returns whether any still wait.
-    pub(crate) fn review_turns(&self, state: &State, now: Timestamp) -> bool {
+    /// Notes which sessions of its database block a transaction.
+    pub(crate) fn note_blockers(&self, now: Timestamp, xid: Xid, sessions: Vec<i64>) {
+        self.table
+            .lock()
+            .turns
+            .note_blocked(xid, Some(sessions), now);
+    }
+
+    /// Ends the waits that are in trouble. Returns whether any waiters are left.
+    pub(crate) fn review_turns(
+        &self,
+        state: &State,
+        victims: &DeadlockVictims,
+        now: Timestamp,
+    ) -> bool {
         let Table { reports, turns, .. } = &mut *self.table.lock();
         let databases = &latest(reports, now, DEADLOCK_REPORT_AGE_MS);
-        turns.review(&View { state, databases }, now)
+        turns.review(&View { state, databases }, victims, now)
     }
 
     /// Whether others wait for a turn of this transaction.

@@ -25,8 +25,9 @@ macro_rules! lend {
     ($session:ident, $loan:ident => $call:expr) => {{
         let lender = $session.lender.as_deref_mut().expect("`lend` was called");
         let crate::mysql::lender::Lender { loan: $loan, pipe } = lender;
-        let ends = (&mut $session.server, &*$session.shared.clients.cancels);
-        pipe.drive(ends, $call).await
+        let ends = (&mut *$session.client, &mut $session.server);
+        pipe.drive(ends, &$session.shared.clients.cancels, $call)
+            .await
     }};
 }
 pub(super) use lend;

@@ -99,6 +99,14 @@ pub enum Start {
 pub enum Event<'a> {
     /// A join has returned this snapshot.
     Snapshot(&'a str),
+    /// A join has returned the id of the server's process.
+    Backend(i64),
+    /// A statement has set a savepoint.
+    Savepoint,
+    /// A statement has released a savepoint.
+    Release,
+    /// A rollback has succeeded, perhaps only to a savepoint, and no later statement is under way.
+    RolledBack,
     /// The client is about to roll back to a savepoint.
     RollbackToSavepoint,
     /// The latest statement was an INSERT, and has inserted no row.

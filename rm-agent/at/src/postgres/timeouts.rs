@@ -21,6 +21,13 @@ impl Timeouts {
         }
     }
 
+    /// Takes the session's values for those that the transaction has not set.
+    pub fn inherit(&mut self, session: Self) {
+        for (own, session) in self.0.iter_mut().zip(session.0) {
+            *own = own.or(session);
+        }
+    }
+
     /// The shortest of these timeouts and `limit`.
     pub fn cap(self, limit: Duration) -> Duration {
         self.0.into_iter().flatten().fold(limit, Duration::min)

@@ -104,7 +104,7 @@ impl<DB: Dialect> Branch<DB> {
     /// The same for a wait at the coordinator. Ordinary work also keeps to the timeouts that it has set.
     pub(crate) fn wait_limit(&self) -> Duration {
         let limit = self.lock_wait().saturating_sub(limits::LOCK_WAIT_MARGIN);
-        if self.is_ordinary() {
+        if self.xid.is_none() {
             self.turns.timeouts.cap(limit)
         } else {
             limit

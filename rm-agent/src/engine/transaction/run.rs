@@ -57,6 +57,7 @@ impl<DB: Dialect> AtConnection<DB> {
             begun.inspect_err(|_| self.state = was.clone())?;
         }
         let names = self.take_turns(statement, &plan).await;
+        let names = names.map_err(|refused| self.fail_with(Error::from(refused).into()))?;
         DB::note_statement(self, statement, &plan);
         if was == State::Idle {
             self.begin_branch().await?;

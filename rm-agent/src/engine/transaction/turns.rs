@@ -31,7 +31,10 @@ use crate::{
     context::Kind,
     engine::{dialect::Dialect, pool::AtPool, reads::Basis},
     limits,
-    registrar::turns::{Granted, Turns},
+    registrar::{
+        Refused,
+        turns::{Granted, Turns},
+    },
 };
 
 /// A statement that is about to run.
@@ -43,6 +46,19 @@ pub(crate) struct Upcoming<'a> {
     /// The transaction has written a child of one of these rows, for which InnoDB has locked it.
     pub(crate) has_child: bool,
     pub(crate) wait_limit: Duration,
+    /// The local transaction's session in the database, once it has one.
+    pub(crate) backend: Option<i64>,
+}
+
+/// A command on a savepoint.
+#[derive(Clone, Copy, Debug)]
+pub enum Savepoint {
+    /// SAVEPOINT.
+    Set,
+    /// RELEASE.
+    Release,
+    /// ROLLBACK TO.
+    RollBackTo,
 }
 
 /// A row that the local transaction has named.
@@ -68,6 +84,10 @@ pub(crate) struct LocalTurns {
     /// The index by which it first locked rows of each table, or `None` once it has locked unknown ones.
     indexes: HashMap<String, Option<Arc<str>>>,
     locks: LocalLocks,
+    /// The tables into which it has inserted, and where it may thus have locked the row of another's turn.
+    insert_tables: BTreeSet<String>,
+    /// For each open savepoint, how many `rows` it had named before.
+    savepoints: Vec<usize>,
     /// The tables and keys of the first rows that it has inserted without a turn.
     inserted: Vec<(String, Vec<u8>)>,
     /// Where the rows of the last statement begin in `rows`, if that is an upsert.
@@ -143,6 +163,9 @@ impl LocalTurns {
         self.locks = held.max(LocalLocks::Known);
         self.upserted = (access.locking == Locking::Upsert).then_some(self.rows.len());
         if access.locking == Locking::NoExistingRows {
+            if access.reads.written().next().is_some() {
+                self.insert_tables.extend(table_of(access));
+            }
             return false;
         }
         let fits = |keys: &&Keys| self.rows.len() + keys.rows.len() <= limits::MAX_TURNS;
@@ -171,6 +194,14 @@ impl LocalTurns {
         } else {
             0
         };
+        let held = if self.insert_tables.contains(&table) {
+            LocalLocks::Unknown
+        } else {
+            held
+        };
+        let backend = statement
+            .backend
+            .filter(|_| DB::SYNTAX == Some(Syntax::Postgres));
         self.turns = Some(Arc::clone(turns));
         for key in &keys.rows {
             if self.rows.iter().any(|row| row.key == *key) {
@@ -183,6 +214,7 @@ impl LocalTurns {
                 row: key.clone().into(),
                 wait_limit_ms,
                 local_locks: held.into(),
+                database_session: backend.unwrap_or(0),
                 ..TakeTurn::default()
             };
             self.unsent.push_back((self.rows.len(), request));
@@ -214,15 +246,20 @@ impl LocalTurns {
     }
 
     /// Waits for the requested turns.
-    pub(crate) async fn wait(&mut self) {
+    ///
+    /// # Errors
+    /// If the coordinator refuses one.
+    pub(crate) async fn wait(&mut self) -> Result<(), Refused> {
         while let (Some(turns), Some((ticket, granted))) = (&self.turns, &mut self.awaited) {
-            turns.wait(*ticket, granted).await;
+            let waited = turns.wait(*ticket, granted).await;
+            waited.inspect_err(|_| self.stop_waiting())?;
             self.send_until_wait();
         }
+        Ok(())
     }
 
     /// Stops waiting, because the statement has been canceled or must not wait longer.
-    fn stop_waiting(&mut self) {
+    pub(crate) fn stop_waiting(&mut self) {
         if let (Some(turns), Some((ticket, _))) = (&self.turns, self.awaited.take()) {
             turns.give_back(ticket);
             let position = self.rows.iter().position(|row| row.ticket == Some(ticket));
@@ -234,11 +271,30 @@ impl LocalTurns {
     /// Follows a statement without rows on PostgreSQL, where `ON CONFLICT DO NOTHING` locks nothing. Other
     /// statements keep their turns, because an INSERT often follows them.
     pub(crate) fn note_no_rows(&mut self) {
-        if let (Some(turns), Some(first), None) = (&self.turns, self.upserted.take(), &self.awaited)
-        {
-            let rows = self.rows.drain(first.min(self.rows.len())..);
-            rows.filter_map(|row| row.ticket)
-                .for_each(|ticket| turns.give_back(ticket));
+        if let (Some(first), None) = (self.upserted.take(), &self.awaited) {
+            self.give_back_from(first);
+        }
+    }
+
+    /// Follows the nesting of savepoints on PostgreSQL, where a rollback to one releases the later locks.
+    /// A command on an outer savepoint counts for the innermost, which only keeps turns longer.
+    pub(crate) fn note_savepoint(&mut self, command: Savepoint) {
+        match (command, self.savepoints.last()) {
+            (Savepoint::Set, _) => self.savepoints.push(self.rows.len()),
+            (Savepoint::Release, _) => drop(self.savepoints.pop()),
+            (Savepoint::RollBackTo, Some(&first)) => {
+                self.stop_waiting();
+                self.give_back_from(first);
+            }
+            (Savepoint::RollBackTo, None) => {}
+        }
+    }
+
+    fn give_back_from(&mut self, first: usize) {
+        for row in self.rows.drain(first.min(self.rows.len())..) {
+            if let Some((turns, ticket)) = self.turns.as_ref().zip(row.ticket) {
+                turns.give_back(ticket);
+            }
         }
     }
 
@@ -319,11 +375,16 @@ impl<DB: Dialect> AtConnection<DB> {
         &mut self,
         statement: &Statement<DB>,
         plan: &DB::Plan,
-    ) -> Option<Names> {
-        DB::SYNTAX?;
+    ) -> Result<Option<Names>, Refused> {
+        if DB::SYNTAX.is_none() || self.branch.is_none() {
+            return Ok(None);
+        }
         let access = &*(self.pool).access(statement.sql.as_str(), statement.has_arguments());
         let table = DB::table_for_turns(self, plan);
-        let (pool, branch) = (&self.pool, self.branch.as_mut()?);
+        let (pool, branch) = (
+            &self.pool,
+            self.branch.as_mut().expect("it was checked above"),
+        );
         if is_local_setting(statement.sql.as_str()).is_some() {
             branch.turns.timeouts.note(statement.sql.as_str());
         }
@@ -337,13 +398,16 @@ impl<DB: Dialect> AtConnection<DB> {
             keys: keys.as_ref(),
             has_child: referenced.any(|key| shared.contains(key)),
             wait_limit: branch.wait_limit(),
+            backend: branch.backend,
         };
         if branch.turns.request(pool, &upcoming) {
             let wait = Box::pin(branch.turns.wait());
             match branch.kind {
                 // This limit is for all waits together, however well the queue moves.
-                Kind::Checked(Some(_)) => drop(timeout(upcoming.wait_limit, wait).await),
-                _ => wait.await,
+                Kind::Checked(Some(_)) => {
+                    timeout(upcoming.wait_limit, wait).await.unwrap_or(Ok(()))?
+                }
+                _ => wait.await?,
             }
             branch.turns.stop_waiting();
             pool.first_reads().note_wait(branch.xid, &mut branch.basis);
@@ -359,14 +423,12 @@ impl<DB: Dialect> AtConnection<DB> {
         basis.returns |= basis.is_reading;
         // A locking read returns only decided rows.
         let is_decided = access.locks_what_it_reads && keys.is_some();
-        Some(
-            if is_decided {
-                &access.calls
-            } else {
-                &access.reads
-            }
-            .clone(),
-        )
+        let names = if is_decided {
+            &access.calls
+        } else {
+            &access.reads
+        };
+        Ok(Some(names.clone()))
     }
 }
 

@@ -1,7 +1,12 @@
 //! Detects a branch that is blocked in the database and reports it to the coordinator, where the
 //! lock's holder may in turn be waiting for this transaction.
 
-use std::{collections::HashSet, convert::Infallible, sync::Arc, time::Instant};
+use std::{
+    collections::{HashMap, HashSet},
+    convert::Infallible,
+    sync::Arc,
+    time::Instant,
+};
 
 use accede_proto::Xid;
 use futures_util::{
@@ -16,6 +21,9 @@ use tokio::{
 
 use crate::{clock, engine::pool::admission::has_branch, limits, registrar::Registrar};
 
+/// The sessions that wait for a lock, each with those that block it if the database tells.
+pub(crate) type Waiting = HashMap<i64, Vec<i64>>;
+
 /// A pool whose branches are reported to the coordinator when they are blocked in the database.
 pub(crate) trait Watched: Clone + Send + Sync + 'static {
     fn registrar(&self) -> &Arc<dyn Registrar>;
@@ -23,7 +31,7 @@ pub(crate) trait Watched: Clone + Send + Sync + 'static {
     fn waiters(&self) -> &Waiters;
     /// Asks the database which sessions are waiting for a lock. Returns `None` if there is no
     /// answer.
-    fn waiting_sessions(&self) -> BoxFuture<'_, Option<HashSet<i64>>>;
+    fn waiting_sessions(&self) -> BoxFuture<'_, Option<Waiting>>;
 }
 
 /// The latest list of the sessions that wait for a lock. All branches of a pool share it, so that a
@@ -33,7 +41,7 @@ pub(crate) struct Waiters(Arc<Mutex<Listing>>);
 
 #[derive(Debug, Default)]
 struct Listing {
-    sessions: Option<HashSet<i64>>,
+    sessions: Option<Waiting>,
     expires: Option<Instant>,
 }
 
@@ -106,20 +114,25 @@ impl<P: Watched> Watch<P> {
     }
 
     async fn report_if_blocked(&self, xid: Xid) {
-        if self.is_blocked().await {
-            tracing::debug!(%xid, resource = self.pool.resource(), "branch is blocked in the database");
-            self.pool.registrar().blocked(xid);
+        let Some(blockers) = self.blockers().await else {
+            return;
+        };
+        tracing::debug!(%xid, resource = self.pool.resource(), "branch is blocked in the database");
+        let registrar = self.pool.registrar();
+        if let Some(turns) = registrar.turns().filter(|_| !blockers.is_empty()) {
+            turns.note_blockers(xid, blockers);
         }
+        registrar.blocked(xid);
     }
 
-    /// Whether the branch is waiting for a lock rather than just slow. An unknown answer counts as
-    /// waiting: a false report only makes other transactions retry, whereas a missing one may leave
-    /// both sides waiting until their timeouts.
-    async fn is_blocked(&self) -> bool {
+    /// The sessions that are known to be in the branch's way, or `None` if it is just slow. An unknown
+    /// answer counts as waiting: a false report only makes other transactions retry, whereas a missing
+    /// one may leave both sides waiting until their timeouts.
+    async fn blockers(&self) -> Option<Vec<i64>> {
         let Some(backend) = self.backend else {
-            return true;
+            return Some(Vec::new());
         };
-        let is_listed = async {
+        let listed = async {
             let mut listing = Arc::clone(&self.pool.waiters().0).lock_owned().await;
             if listing
                 .expires
@@ -138,10 +151,22 @@ impl<P: Watched> Watch<P> {
                 });
                 listing = query.await.ok()?;
             }
-            Some(listing.sessions.as_ref()?.contains(&backend))
+            Some(all_blockers(listing.sessions.as_ref()?, backend))
         };
-        timeout(limits::BLOCKED_QUESTION, is_listed).await != Ok(Some(false))
+        let answer = timeout(limits::BLOCKED_QUESTION, listed).await;
+        answer.ok().flatten().unwrap_or(Some(Vec::new()))
     }
+}
+
+/// Whom a session waits for, directly or not, if it waits.
+fn all_blockers(waiting: &Waiting, session: i64) -> Option<Vec<i64>> {
+    let (mut open, mut seen) = (waiting.get(&session)?.clone(), HashSet::new());
+    while let Some(blocker) = open.pop() {
+        if seen.insert(blocker) {
+            open.extend(waiting.get(&blocker).into_iter().flatten());
+        }
+    }
+    Some(Vec::from_iter(seen))
 }
 
 #[cfg(test)]
@@ -171,10 +196,10 @@ mod tests {
             &self.waiters
         }
 
-        fn waiting_sessions(&self) -> BoxFuture<'_, Option<HashSet<i64>>> {
+        fn waiting_sessions(&self) -> BoxFuture<'_, Option<Waiting>> {
             Box::pin(async {
                 self.answers.acquire().await.ok()?.forget();
-                Some(HashSet::from([1]))
+                Some(Waiting::from([(1, vec![2]), (2, vec![3])]))
             })
         }
     }
@@ -189,8 +214,8 @@ mod tests {
     #[tokio::test]
     async fn slow_query_is_neither_dropped_nor_repeated() {
         let pool = database(0);
-        let watch = Watch::new(&pool, None, Some(2));
-        assert!(watch.is_blocked().await && watch.is_blocked().await);
+        let watch = Watch::new(&pool, None, Some(3));
+        assert!(watch.blockers().await.is_some() && watch.blockers().await.is_some());
         sleep(limits::BLOCKED_AGAIN).await;
         pool.answers.add_permits(2);
         drop(pool.waiters.0.lock().await);
@@ -200,8 +225,8 @@ mod tests {
     #[tokio::test]
     async fn waiters_share_their_query() {
         let pool = database(100);
-        let is_blocked = async |backend| Watch::new(&pool, None, Some(backend)).is_blocked().await;
-        assert!(join_all((1..=100).map(is_blocked)).await[0]);
+        let blockers = async |backend| Watch::new(&pool, None, Some(backend)).blockers().await;
+        assert!(join_all((1..=100).map(blockers)).await[0].is_some());
         // On a busy machine, the list may have expired meanwhile.
         assert!(pool.answers.available_permits() > 90);
     }

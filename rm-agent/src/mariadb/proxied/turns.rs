@@ -27,9 +27,11 @@ impl Loan {
             keys: keys.as_ref(),
             has_child: false,
             wait_limit: (self.pool.lock_wait()).saturating_sub(limits::LOCK_WAIT_MARGIN),
+            backend: None,
         };
         if self.turns.request(&self.pool, &upcoming) {
-            self.turns.wait().await;
+            // Only the waits of global transactions are refused.
+            let _ = self.turns.wait().await;
         }
     }
 

@@ -21,8 +21,9 @@ use crate::{
             Basis, Snapshot,
             sources::{Locks, Source, Sources},
         },
-        transaction::turns::{LocalTurns, Upcoming},
+        transaction::turns::{LocalTurns, Savepoint, Upcoming},
     },
+    error::Error,
     limits,
 };
 
@@ -60,6 +61,7 @@ pub struct Tracker {
 pub(super) struct Open {
     xid: Option<Xid>,
     turns: LocalTurns,
+    backend: Option<i64>,
     session_timeouts: Timeouts,
     /// Only its sources and snapshots are used. `renewed` is `None` while a snapshot is under way.
     basis: Basis,
@@ -79,6 +81,16 @@ struct Locked {
     /// The keys of those that the transaction has not written. A value is decided once the branch has
     /// committed a write to its row.
     unwritten: Keys,
+}
+
+/// A transaction's turns while a statement waits, which return to their tracker even if it is canceled.
+struct Waiting<'a>(&'a Tracker, LocalTurns);
+
+impl Drop for Waiting<'_> {
+    fn drop(&mut self) {
+        self.1.stop_waiting();
+        self.0.open.lock().turns = std::mem::take(&mut self.1);
+    }
 }
 
 impl Tracker {
@@ -129,8 +141,11 @@ impl Tracker {
         }
     }
 
-    /// Waits until the last statement may run. Dropping the future gives back all turns.
-    pub async fn wait(&self, proxied: &Proxied) {
+    /// Waits until the last statement may run. Dropping the future ends only that wait.
+    ///
+    /// # Errors
+    /// If its global transaction has ended, or is the victim of a deadlock.
+    pub async fn wait(&self, proxied: &Proxied) -> Result<(), Error> {
         let (xid, deferred) = {
             let mut open = self.open.lock();
             (open.xid, open.deferred.take())
@@ -145,9 +160,18 @@ impl Tracker {
             };
             (self.open.lock()).note(proxied, (sent, &access), table.as_deref());
         }
-        let mut turns = std::mem::take(&mut self.open.lock().turns);
-        turns.wait().await;
-        self.open.lock().turns = turns;
+        let turns = std::mem::take(&mut self.open.lock().turns);
+        Ok(Waiting(self, turns).1.wait().await?)
+    }
+
+    /// Notes the id of the server's process.
+    pub fn note_backend(&self, backend: i64) {
+        self.open.lock().backend = Some(backend);
+    }
+
+    /// Notes a savepoint command that has succeeded.
+    pub fn note_savepoint(&self, command: Savepoint) {
+        self.open.lock().turns.note_savepoint(command);
     }
 
     /// Notes the snapshot that a join has returned. It precedes the statements that lack one.
@@ -203,6 +227,7 @@ impl Open {
             has_child: false,
             wait_limit: (self.session_timeouts)
                 .cap(pool.lock_wait().saturating_sub(limits::LOCK_WAIT_MARGIN)),
+            backend: self.backend,
         };
         let undo = pool.last_undo(access).zip(self.renewed_at);
         let start = match self.turns.request(pool, &upcoming) {
@@ -321,6 +346,7 @@ impl Local<'_> {
         branch.basis.sources = Sources(sources.cloned().collect());
         branch.basis.spans_wait = open.basis.spans_wait;
         branch.turns = std::mem::take(&mut open.turns);
+        branch.turns.timeouts.inherit(*tracker.timeouts.lock());
     }
 
     /// Follows the commit, or its failure.

@@ -23,6 +23,7 @@ mod operation;
 mod ordinary;
 mod pinned;
 mod plain;
+mod queues;
 mod races;
 mod required;
 mod restores;

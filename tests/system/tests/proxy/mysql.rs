@@ -7,6 +7,7 @@ mod kills;
 mod login;
 mod losses;
 mod ordinary;
+mod queues;
 mod relay;
 mod remnants;
 mod skip_locked;

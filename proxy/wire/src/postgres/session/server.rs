@@ -170,6 +170,9 @@ impl<R: Rules> Session<R> {
             (Owner::Ahead { .. }, DATA_ROW) if is_join => {
                 let columns = message::columns(body);
                 self.transaction.backend = columns.first().and_then(|id| id.parse().ok());
+                if let Some(backend) = self.transaction.backend {
+                    self.rules.note(Event::Backend(backend));
+                }
                 if let Ok([_, snapshot]) = <[String; 2]>::try_from(columns) {
                     self.note_snapshot(snapshot);
                 }
@@ -252,10 +255,14 @@ impl<R: Rules> Session<R> {
                 }
             }
             let mut later = self.unanswered.iter().skip(1);
-            if body == b"INSERT 0 0\0"
-                && later.all(|it| matches!(it.tag, frontend::CLOSE | frontend::SYNC))
-            {
-                self.rules.note(Event::NothingInserted);
+            let mut is_latest =
+                || later.all(|it| matches!(it.tag, frontend::CLOSE | frontend::SYNC));
+            match body {
+                b"INSERT 0 0\0" if is_latest() => self.rules.note(Event::NothingInserted),
+                b"SAVEPOINT\0" => self.rules.note(Event::Savepoint),
+                b"RELEASE\0" => self.rules.note(Event::Release),
+                b"ROLLBACK\0" if is_latest() => self.rules.note(Event::RolledBack),
+                _ => {}
             }
             let has_rows = std::mem::take(&mut self.transaction.has_rows);
             if has_rows || READS.iter().any(|read| body.starts_with(read)) {

@@ -53,15 +53,16 @@ fn respond(request: TurnRequest, roll: u64) -> Result<Vec<TurnEvent>, Status> {
         Some(Body::Take(take)) => {
             let (ticket, resource, table) = (take.ticket, take.resource, take.table);
             let ended = |is_rolled_back| TurnEnded {
+                is_deadlocked: false,
                 ticket,
                 is_rolled_back,
             };
-            let event = match roll % 4 {
-                0 => Event::Ended(ended(true)),
-                1 => Event::Ended(ended(false)),
-                _ => Event::Proceed(ticket),
-            };
-            vec![event, Event::Busy(BusyTable { resource, table })]
+            let mut events = vec![
+                Event::Proceed(ticket),
+                Event::Busy(BusyTable { resource, table }),
+            ];
+            events.extend((roll % 4 < 2).then(|| Event::Ended(ended(roll.is_multiple_of(4)))));
+            events
         }
         Some(Body::AskAwaited(ask)) => vec![Event::Awaited(Awaited {
             ticket: ask.ticket,

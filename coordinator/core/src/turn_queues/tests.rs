@@ -1,13 +1,18 @@
 //! Checks the queues' rules one by one, and their invariants under seeded random requests.
 
-use std::collections::{BTreeMap, HashMap, HashSet};
+use std::{
+    collections::{BTreeMap, HashMap, HashSet},
+    vec,
+    vec::Vec,
+};
 
-use accede_core::{Resource, Timestamp, Xid};
-use accede_proto::v1::LocalLocks;
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng, seq::IteratorRandom as _};
 
-use super::queues::{Id, Notice, Queues, Request, Row, Transactions, Writer};
-use crate::limits::{BLOCKED_PATIENCE_MS, BLOCKED_REPORT_GAP_MS};
+use super::{Id, LocalLocks, Notice, Queues, Request, Row, Transactions, Writer};
+use crate::{
+    Resource, Timestamp, Xid,
+    limits::{BLOCKED_PATIENCE_MS, BLOCKED_REPORT_GAP_MS},
+};
 
 const LIMIT_MS: u64 = 10_000;
 
@@ -34,6 +39,10 @@ impl Transactions for World {
         self.owners.get(row).copied()
     }
 
+    fn is_decided(&self, xid: Xid) -> bool {
+        self.ended.contains(&xid)
+    }
+
     fn is_over(&self, xid: Xid, _: &Resource) -> bool {
         self.ended.contains(&xid)
     }
@@ -50,6 +59,9 @@ struct Leader {
     world: World,
     now: u64,
     tickets: u64,
+    /// Each writer's session in the database has the writer's number.
+    names_sessions: bool,
+    victims: Vec<Xid>,
     /// By ticket number, and so in order of arrival.
     waiting: BTreeMap<u64, Request>,
     holding: BTreeMap<u64, Request>,
@@ -72,6 +84,7 @@ impl Leader {
             table: "stock".into(),
             limit_ms: LIMIT_MS,
             local_locks,
+            database_session: self.names_sessions.then_some(writer.cast_signed()),
         };
         self.waiting.insert(self.tickets, request.clone());
         (self.queues).take(request, &self.world, Timestamp(self.now));
@@ -110,6 +123,10 @@ impl Leader {
                     let request = self.waiting.remove(&number);
                     granted.extend(request.as_ref().map(|_| number));
                     self.holding.extend(request.map(|it| (number, it)));
+                }
+                Notice::Deadlocked(ticket, victim) => {
+                    self.waiting.remove(&ticket.number);
+                    self.victims.push(victim);
                 }
                 Notice::Ended { ticket, .. } => {
                     self.waiting.remove(&ticket.number);
@@ -180,12 +197,69 @@ fn blocked_owner_releases_the_waiters_whose_locks_may_block_it() {
     let known = leader.take_with(3, 0, LocalLocks::Known);
     let unknown = leader.take_with(4, 0, LocalLocks::Unknown);
     let mut granted = Vec::new();
-    while leader.now <= BLOCKED_PATIENCE_MS {
-        leader.queues.note_blocked(xid(1), Timestamp(leader.now));
+    while leader.now <= BLOCKED_PATIENCE_MS + BLOCKED_REPORT_GAP_MS {
+        leader
+            .queues
+            .note_blocked(xid(1), None, Timestamp(leader.now));
         leader.review_after(BLOCKED_REPORT_GAP_MS);
         granted.extend(leader.granted());
     }
     assert_eq!(granted, [unknown, known]);
+}
+
+#[test]
+fn holder_that_is_blocked_behind_a_running_one_releases_nobody() {
+    let mut leader = Leader::default();
+    leader.take(1, 0);
+    leader.take(2, 0);
+    leader.review_after(LIMIT_MS);
+    leader.granted();
+    let waiter = leader.take_with(3, 0, LocalLocks::Unknown);
+    for (blocked, expected) in [(2, vec![]), (1, vec![waiter])] {
+        leader
+            .queues
+            .note_blocked(xid(blocked), None, Timestamp(leader.now));
+        leader.review_after(1);
+        assert_eq!(leader.granted(), expected);
+    }
+}
+
+#[test]
+fn known_blockers_release_only_the_waiter_among_them() {
+    let mut leader = Leader {
+        names_sessions: true,
+        ..Leader::default()
+    };
+    leader.take(1, 0);
+    leader.granted();
+    leader.take_with(2, 0, LocalLocks::Unknown);
+    let blocker = leader.take_with(3, 0, LocalLocks::Known);
+    for expected in [vec![blocker], vec![], vec![], vec![]] {
+        leader
+            .queues
+            .note_blocked(xid(1), Some(vec![3]), Timestamp(leader.now));
+        leader
+            .queues
+            .note_blocked(xid(3), Some(vec![9]), Timestamp(leader.now));
+        leader.review_after(BLOCKED_REPORT_GAP_MS);
+        assert_eq!(leader.granted(), expected);
+    }
+}
+
+#[test]
+fn deadlock_of_row_locks_has_one_victim_and_lets_nobody_go_ahead() {
+    let mut leader = Leader::default();
+    for (writer, number) in [(1, 0), (2, 1)] {
+        leader.take(writer, number);
+        leader.world.owners.insert(row(number), xid(writer));
+    }
+    leader.granted();
+    let (survivor, _bystander) = (leader.take(1, 1), leader.take(3, 1));
+    leader.take(2, 0);
+    leader.review_after(1);
+    assert_eq!((leader.granted(), &leader.victims), (vec![], &vec![xid(2)]));
+    leader.end(2);
+    assert_eq!(leader.granted(), [survivor]);
 }
 
 #[test]
@@ -197,7 +271,9 @@ fn waiter_that_shares_a_turn_with_a_blocked_owner_goes_ahead_at_once() {
     leader.review_after(LIMIT_MS);
     leader.granted();
     let sharer = leader.take_with(2, 0, LocalLocks::Known);
-    leader.queues.note_blocked(xid(1), Timestamp(leader.now));
+    leader
+        .queues
+        .note_blocked(xid(1), None, Timestamp(leader.now));
     leader.review_after(1);
     assert_eq!(leader.granted(), [sharer]);
 }

@@ -4,23 +4,23 @@
 //! Turns are only advice, so they live in the leader's memory and are never logged. An agent waits for
 //! a response only if it knows of a rival, or has been told that the table is busy.
 
-mod queues;
-#[cfg(test)]
-mod tests;
-
 use std::{cmp::Reverse, collections::HashMap, sync::Arc};
 
-use accede_core::{LockKey, Resource, State, Status, Timestamp, Whereabouts, Xid};
+use accede_core::{
+    LockKey, Resource, State, Status, Timestamp, Whereabouts, Xid,
+    turn_queues::{
+        Collision, Id, Notice, Queue, Queues, Request, Row, Transactions, Waiter, Writer,
+    },
+};
 use accede_proto::{
     v1::{BusyTable, DatabaseSession, DatabaseWait, TurnEnded, TurnEvent, turn_event::Body},
     waits::QUEUED,
 };
 
-use self::queues::{Collision, Notice, Queue, Queues, Transactions, Waiter};
-pub(crate) use self::queues::{Id, Request, Row, Writer};
 use super::report::Report;
 use crate::{
     limits::{BUSY_TABLE_REPEAT_MS, BUSY_TABLES},
+    victims::DeadlockVictims,
     wire::output::Output,
 };
 
@@ -35,6 +35,13 @@ impl Transactions for View<'_> {
         let owner = self.state.exclusive_holder(&row.resource, &row.key)?;
         let status = self.state.transaction(owner)?.status();
         (!matches!(status, Status::Stuck(_))).then_some(owner)
+    }
+
+    fn is_decided(&self, xid: Xid) -> bool {
+        match self.state.transaction(xid) {
+            Some(transaction) => transaction.decision().is_some(),
+            None => self.state.whereabouts(xid) == Whereabouts::Forgotten,
+        }
     }
 
     fn is_over(&self, xid: Xid, resource: &Resource) -> bool {
@@ -133,14 +140,25 @@ impl Turns {
     }
 
     /// Returns whether to go on reviewing.
-    pub(super) fn review(&mut self, view: &View<'_>, now: Timestamp) -> bool {
+    pub(super) fn review(
+        &mut self,
+        view: &View<'_>,
+        victims: &DeadlockVictims,
+        now: Timestamp,
+    ) -> bool {
         self.is_reviewed = self.queues.review(view, now);
+        for notice in &self.queues.notices {
+            if let Notice::Deadlocked(_, xid) = notice {
+                tracing::info!(%xid, "refused a wait for a turn, to end a deadlock");
+                victims.note(*xid);
+            }
+        }
         self.send_notices();
         self.is_reviewed
     }
 
-    pub(super) fn note_blocked(&mut self, xid: Xid, now: Timestamp) {
-        self.queues.note_blocked(xid, now);
+    pub(super) fn note_blocked(&mut self, xid: Xid, by: Option<Vec<i64>>, now: Timestamp) {
+        self.queues.note_blocked(xid, by, now);
     }
 
     /// Notes that an ordinary write checks these row locks. Its agent takes turns only in busy tables.
@@ -185,6 +203,15 @@ impl Turns {
                     let ended = TurnEnded {
                         ticket: ticket.number,
                         is_rolled_back,
+                        is_deadlocked: false,
+                    };
+                    (ticket, Body::Ended(ended))
+                }
+                Notice::Deadlocked(ticket, _) => {
+                    let ended = TurnEnded {
+                        ticket: ticket.number,
+                        is_rolled_back: false,
+                        is_deadlocked: true,
                     };
                     (ticket, Body::Ended(ended))
                 }
