@@ -8,6 +8,7 @@ from vocabulary import (
     REQUESTED,
     A,
     B,
+    block,
     call,
     catch,
     conflict_once,
@@ -113,6 +114,33 @@ def a_caught_failure_of_a_write_is_checked(world: World) -> None:
 @scenario
 def a_caught_conflict_that_is_not_retried_is_checked(world: World) -> None:
     _is_checked(world, conflict_once(world))
+
+
+def _take_with_conflict(world: World) -> Step:
+    conflict_once(world)
+    works = "conflict_once() = 0" if world.is_mysql else "conflict_once()::text = ''"
+    return ["sql", f"UPDATE account SET balance = balance - 1 WHERE id = 'ann' AND {works}"]
+
+
+@scenario
+def a_later_write_to_another_table_does_not_repeat_a_conflict(world: World) -> None:
+    world.run(transaction(catch(_take_with_conflict(world)), A))
+    same((world.ending(), world.entries()), ("ROLLED_BACK", set()))
+
+
+@scenario
+def a_swallowed_conflict_makes_the_transaction_retryable(world: World) -> None:
+    steps = catch(_take_with_conflict(world)), A
+    same(world.run(block("transaction_with_retries", *steps)), ["40001"])
+    same((world.entries(), world.servers.sql("SELECT balance FROM account")), ({"a"}, "99"))
+
+
+@scenario
+def a_retry_by_hand_may_write_again_or_find_nothing_to_write(world: World) -> None:
+    for name, repeat in (("a", ["add", "ann", -1]), ("b", ["sql", "SELECT 1 FROM account"])):
+        steps = catch(_take_with_conflict(world)), repeat, ["write", name]
+        same(world.run(transaction(*steps)), ["40001"])
+    same(world.entries(), {"a", "b"})
 
 
 @scenario

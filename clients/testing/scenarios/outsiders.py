@@ -8,8 +8,8 @@ from vocabulary import FAIL, A, B, call, local, same, scenario, transaction, uni
 from world import Step, World
 
 
-def _send(world: World, method: str, headers: Mapping[str, str], *steps: Step) -> web.Response:
-    return web.send(method, world.callee_url, json.dumps(steps).encode(), headers)
+def _send(world: World, headers: Mapping[str, str], *steps: Step) -> web.Response:
+    return web.post(world.callee_url, json.dumps(steps).encode(), headers)
 
 
 def _attack(world: World, statuses: list[int]) -> Step:
@@ -27,8 +27,8 @@ def _attack(world: World, statuses: list[int]) -> Step:
             {"x-accede-xid": xid, "x-accede-proof": others_proof},
             {"x-accede-xid": xid, "x-accede-proof": "\xff,"},
         ):
-            statuses.append(_send(world, "POST", guess, local(["write", "ran"]), B, FAIL).status)
-            statuses.append(_send(world, "GET", guess, ["count", "a"]).status)
+            statuses.append(_send(world, guess, local(["write", "ran"]), B, FAIL).status)
+            statuses.append(world.get(guess, ["count", "a"]).status)
         return 200
 
     return call(world.peer.route(attack))
@@ -60,7 +60,7 @@ def a_called_service_passes_the_proof_on(world: World) -> None:
 @scenario
 def a_transaction_that_has_not_asked_for_proofs_needs_none(world: World) -> None:
     xid = world.begin(require_proof=False)
-    response = _send(world, "POST", {"x-accede-xid": xid}, A, call(world.own_url, B))
+    response = _send(world, {"x-accede-xid": xid}, A, call(world.own_url, B))
     same(response.status, 200)
     world.commit(xid)
     same(world.entries(), {"a", "b"})
@@ -71,7 +71,7 @@ def an_xid_that_has_not_begun_needs_the_proof(world: World) -> None:
     xid = world.begin(require_proof=False)
     world.roll_back(xid)
     a_minute_later = f"{int(xid, 16) + (60_000 << 22):016x}"
-    response = _send(world, "POST", {"x-accede-xid": a_minute_later}, local(A))
+    response = _send(world, {"x-accede-xid": a_minute_later}, local(A))
     same((response.status, world.entries()), (400, set()))
     assert b"x-accede-proof" in response.body, response
 
@@ -80,6 +80,6 @@ def an_xid_that_has_not_begun_needs_the_proof(world: World) -> None:
 def a_request_does_not_run_if_its_proof_cannot_be_checked(world: World) -> None:
     xid = world.begin(require_proof=False)
     world.network.refuse("Calls/CheckProof")
-    same(_send(world, "POST", {"x-accede-xid": xid}, local(A)).status, 424)
+    same(_send(world, {"x-accede-xid": xid}, local(A)).status, 424)
     world.roll_back(xid)
     same(world.entries(), set())

@@ -1,10 +1,8 @@
 """Which reads wait for the undecided writer of their row. These need held mode."""
 
-import json
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
-import web
 from vocabulary import book, call, local, saga, same, scenario, threads, transaction
 from world import Step, World
 
@@ -14,7 +12,7 @@ _MORE_THAN_A_POOL = 20
 
 
 def _get(world: World, *steps: Step) -> list[str]:
-    return web.send("GET", world.own_url, json.dumps(steps).encode()).result()
+    return world.get({}, *steps).result()
 
 
 @contextmanager

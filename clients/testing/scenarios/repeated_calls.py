@@ -5,7 +5,8 @@ from collections.abc import Mapping
 from functools import partial
 
 import web
-from vocabulary import FAIL, A, B, call, catch, same, scenario, threads, transaction, unique
+from processes import until
+from vocabulary import FAIL, A, B, call, catch, local, same, scenario, threads, transaction, unique
 from world import Step, World
 
 _ADD = ["add", "ann", 5]
@@ -40,6 +41,56 @@ def a_put_that_nginx_repeats_after_a_write_rolls_back(world: World) -> None:
 @scenario
 def nginx_may_repeat_a_put_that_has_only_read(world: World) -> None:
     same(_put_behind_nginx(world, ["count", "a"]), "COMMITTED")
+
+
+def _get_twice(world: World, *steps: Step) -> str:
+    """Sends a GET through a gateway that loses the first response, and repeats the request."""
+
+    def gateway(headers: Mapping[str, str], body: bytes) -> web.Response:
+        own = {name: value for name, value in headers.items() if name.startswith("x-accede-")}
+        same(world.get(own, *steps).status, 200)
+        repeat = world.get(own, *steps)
+        marks = {name: value for name, value in repeat.headers.items() if "accede" in name.lower()}
+        return web.Response(repeat.status, b"", headers=marks)
+
+    world.run(transaction(catch(["get", world.peer.route(gateway), []])))
+    return world.ending()
+
+
+@scenario
+def a_get_that_is_repeated_after_a_write_rolls_back(world: World) -> None:
+    same((_get_twice(world, _ADD), _balance(world)), ("ROLLED_BACK", 100))
+
+
+@scenario
+def a_get_that_is_repeated_while_it_still_runs_rolls_back(world: World) -> None:
+    xid = world.begin()
+    headers = {**world.joining(xid), "x-accede-call": unique()}
+    repeats: list[int] = []
+
+    def repeat() -> None:
+        until("the first attempt's permit", lambda: world.network.responses("Calls/Start"))
+        repeats.append(world.get(headers, _ADD).status)
+
+    world.get(headers, _ADD, local(world.meanwhile(repeat)))
+    same((repeats, world.ending(xid), _balance(world)), ([424], "ROLLED_BACK", 100))
+
+
+@scenario
+def a_get_that_only_reads_may_be_repeated_and_needs_no_permit(world: World) -> None:
+    same(_get_twice(world, ["count", "a"]), "COMMITTED")
+    same(world.network.responses("Calls/Start"), [])
+
+
+@scenario
+def a_get_that_is_safe_to_repeat_may_be_repeated(world: World) -> None:
+    same(_get_twice(world, ["safe_to_repeat"], _ADD), "COMMITTED")
+
+
+@scenario
+def separate_gets_that_write_all_take_effect(world: World) -> None:
+    get = ["get", world.callee_url, [_ADD]]
+    same((world.run(transaction(get, get)), _balance(world)), ([], 110))
 
 
 @scenario

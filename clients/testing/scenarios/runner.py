@@ -23,7 +23,7 @@ def import_scenarios(mode: str) -> None:
     """Imports all modules in this folder."""
     modules = {file.stem for file in Path(__file__).parent.glob("*.py")}
     reads = ["reads"] if mode == "held" else []
-    # The table is last, because it ends by killing a coordinator.
+    # The table is last, because it ends by killing a coordinator and the proxy.
     for module in [*reads, *sorted(modules - {"reads", "runner", "table"}), "table"]:
         importlib.import_module(module)
 
@@ -65,6 +65,10 @@ def play_with_package(arguments: argparse.Namespace, home: Path, exits: ExitStac
     servers = Servers(home, exits, arguments.mode, arguments.mysql)
     start(servers, arguments.command, replicas=2 if arguments.rush else 1)
     scenarios = rush.LARGE if arguments.rush else SCENARIOS
+    if arguments.skip:
+        scenarios = {
+            name: it for name, it in scenarios.items() if not re.search(arguments.skip, name)
+        }
     return play(World(servers, arguments.async_hooks), scenarios, arguments.only)
 
 
@@ -84,6 +88,7 @@ def play_with_rust(arguments: argparse.Namespace, home: Path, exits: ExitStack) 
 def main() -> None:
     parser = argparse.ArgumentParser(prog="play")
     parser.add_argument("--only", default="", help="play the scenarios whose names match this")
+    parser.add_argument("--skip", help="leave out those that cannot occur in the language")
     parser.add_argument("--mode", choices=["at", "held"], default="at", help="the proxy's mode")
     parser.add_argument("--mysql", action="store_true", help="use MySQL or MariaDB, in AT mode")
     parser.add_argument("--rush", action="store_true", help="send 100 orders to two replicas")

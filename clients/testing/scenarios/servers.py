@@ -82,6 +82,9 @@ class Servers:
     def kill_leader(self) -> None:
         self._processes.stop(until("a leader", self._leader))
 
+    def kill_proxy(self) -> None:
+        self._processes.stop("proxy")
+
     def start_nginx(self, first: str, second: str) -> str:
         """Returns the URL of an nginx with its default retries, which tries `first` first."""
         port = self._port()

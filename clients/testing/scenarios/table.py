@@ -14,6 +14,7 @@ from vocabulary import (
     SCENARIOS,
     A,
     B,
+    atomic,
     call,
     catch,
     local,
@@ -340,7 +341,7 @@ def a_commit_after_a_rollback_from_outside_raises(world: World) -> None:
     same(world.entries(), set())
 
 
-# Last, because it leaves only two members.
+# At the end, because it leaves only two members.
 @scenario
 def a_transaction_and_a_hook_outlast_the_leader(world: World) -> None:
     def kill(headers: Mapping[str, str], body: bytes) -> int:
@@ -356,3 +357,11 @@ def a_transaction_and_a_hook_outlast_the_leader(world: World) -> None:
     same(world.ask_to_commit(older).get("retryable"), True)
     same(world.run(transaction(retry(["write", "d"]), FAIL)), ["failed"])
     same(world.entries(), {"a", "b", "c"})
+
+
+# Last, because it leaves no proxy.
+@scenario
+def a_caught_error_of_a_dead_proxy_prevents_the_commit(world: World) -> None:
+    kill = local(world.meanwhile(world.servers.kill_proxy))
+    result = world.run(transaction(catch(atomic(A, kill))))
+    assert result[-1].startswith("RolledBackError"), result

@@ -30,7 +30,7 @@ def block(name: str, *steps: Step) -> Step:
 
 
 transaction, local, catch = (partial(block, name) for name in ("transaction", "local", "catch"))
-retry, lose = partial(block, "retry"), partial(block, "lose")
+atomic, retry, lose = (partial(block, name) for name in ("atomic", "retry", "lose"))
 
 
 def call(url: str, *steps: Step) -> Step:

@@ -103,7 +103,7 @@ class Peer(ThreadingHTTPServer):
 
     def respond(self, path: str, headers: Mapping[str, str], body: bytes) -> Response:
         """A bare status is that of a service which has joined the request's transaction."""
-        response = self.handlers[path](headers, body)
+        response = self.handlers[urlsplit(path).path](headers, body)
         if isinstance(response, Response):
             return response
         echoed = {"x-accede-xid": "x-accede-joined", "x-accede-call": "x-accede-call"}
@@ -129,6 +129,9 @@ class _Request(BaseHTTPRequestHandler):
             self.wfile.write(response.body)
 
     def do_PUT(self) -> None:
+        self.do_POST()
+
+    def do_GET(self) -> None:
         self.do_POST()
 
     def log_message(self, format: str, *args: object) -> None:

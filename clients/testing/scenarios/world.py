@@ -9,6 +9,7 @@ from collections.abc import Callable, Mapping
 from functools import cached_property
 from itertools import cycle
 from typing import Any
+from urllib.parse import urlencode
 
 import web
 from processes import until
@@ -57,6 +58,10 @@ class World:
     def call(self, xid: str, *steps: Step, call_id: str | None = None) -> web.Response:
         headers = {**self.joining(xid), **({"x-accede-call": call_id} if call_id else {})}
         return web.post(self.callee_url, json.dumps(steps).encode(), headers)
+
+    def get(self, headers: Mapping[str, str], *steps: Step) -> web.Response:
+        query = urlencode({"steps": json.dumps(steps)})
+        return web.send("GET", f"{self.callee_url}?{query}", b"", headers)
 
     def post(
         self, path: str, xid: str | None = None, on_head: Callable[[], object] = lambda: None

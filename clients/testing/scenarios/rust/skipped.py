@@ -2,6 +2,11 @@
 
 from vocabulary import SCENARIOS
 
+
+def _starting_with(start: str) -> list[str]:
+    return [name for name in SCENARIOS if name.startswith(start)] or [start]
+
+
 _BY_REASON = {
     "Orders for actions and steps arrive on the agent's session. There is no endpoint to call.": [
         "callbacks: each direction runs its handler",
@@ -19,6 +24,7 @@ _BY_REASON = {
     ],
     "Rust asks over gRPC, which the relays do not carry.": [
         "outsiders: a request does not run if its proof cannot be checked",
+        "repeated calls: a get that is repeated while it still runs rolls back",
         "repeated calls: a lost permission is asked for again",
         "repeated calls: an attempt does not run without permission",
     ],
@@ -32,12 +38,13 @@ _BY_REASON = {
         "locks: a lock whose renewals get no response is lost",
     ],
     "A spawned task inherits no context, and `spawn_in_transaction` must be awaited.": [
-        name for name in SCENARIOS if name.startswith("late work: ")
+        *_starting_with("late work: "),
     ],
     "A callee that fails after a write always rolls back.": [
         "failed calls: a request that is safe to repeat can be retried after its write",
         "failed calls: a request that is safe to repeat can still ask for a rollback",
         "repeated calls: a request that is safe to repeat may be repeated",
+        "repeated calls: a get that is safe to repeat may be repeated",
     ],
     "Between Rust services, a call that fails after a conflict always rolls back.": [
         "conflicts: a caller may repeat the call itself",
@@ -48,9 +55,16 @@ _BY_REASON = {
     "Only the client that has begun a transaction can run hooks for it.": [
         "repeated calls: an attempt that has left a hook is not repeated",
     ],
-    "Neither axum nor sqlx has commit hooks.": [
+    "Neither axum nor sqlx has commit hooks, and `after_end` runs whatever has happened.": [
         "table: the framework hook runs in an ordinary request",
+        *_starting_with("local transactions: a hook "),
     ],
+    "No process-wide hook reaches its HTTP clients.": _starting_with("plain calls: a caller "),
+    "A function's `Ok` can be of any type, and an error's response is like any other.": [
+        *_starting_with("signs of failure: a returned error response "),
+        *_starting_with("signs of failure: a handled exception "),
+    ],
+    "The library needs no proxy.": ["table: a caught error of a dead proxy prevents the commit"],
 }
 
 SKIPPED = {name: reason for reason, names in _BY_REASON.items() for name in names}
