@@ -12,7 +12,7 @@ import (
 // Other errors with this SQLSTATE mean that the coordinator knows of the failure.
 const rollbackRequired = "40000"
 
-var outage = regexp.MustCompile(`proxy is stopping|coordinator is unreachable|so nothing was sent|request is unknown`)
+var outage = regexp.MustCompile(`proxy is stopping|refused \((Unreachable|ShuttingDown|UnknownOutcome)\)`)
 
 // followBreak keeps a global transaction from committing without work that a broken connection has lost.
 // A proxy that is gone cannot tell the coordinator.

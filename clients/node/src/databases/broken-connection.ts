@@ -10,7 +10,7 @@ const BROKEN_CODE = /^(08[0S]|57P0|CONNECT(ION)?_|ECONN|EPIPE|ETIMEDOUT)/;
 const BROKEN_CLIENT = /^Connection terminated|is not queryable$/;
 /** This SQLSTATE also stands for rollbacks that the coordinator knows of, so the message decides. */
 const ROLLED_BACK = "40000";
-const CUT_OFF = /proxy is stopping|(connection to|session with) the coordinator|request is unknown/;
+const CUT_OFF = /proxy is stopping|refused \((Unreachable|ShuttingDown|UnknownOutcome)\)/;
 
 export function isBroken(error: unknown): boolean {
   const { code, sqlState = code, fatal } = Object(error) as Partial<Record<string, unknown>>;

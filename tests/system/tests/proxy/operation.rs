@@ -59,6 +59,12 @@ async fn ordinary_writes_work_without_a_coordinator() -> Result<()> {
     client.set(xid).await?;
     client.ok(&["SELECT FROM stock"]).await?;
     assert_eq!(client.run(TAKE).await?, "error 40000, idle");
+    // The packages know by these words that only they can prevent the global commit.
+    assert!(
+        client.error.contains("refused (Unreachable)"),
+        "{}",
+        client.error
+    );
     assert_eq!(f.count().await?, 99);
     until_page(
         &proxy.process,

@@ -15,7 +15,7 @@ _MYSQL_DISCONNECTIONS = (1053, 1158, 1429, 1927, 2006, 2013, 2055, 4031)
 _PG8000_DISCONNECTIONS = ("network error", "connection is closed")
 # The proxy uses the same codes for failures that the coordinator knows of.
 _NO_COORDINATOR = re.compile(
-    r"\(Unreachable\)|so nothing was sent|outcome of the request is unknown"
+    r"proxy is stopping|refused \((Unreachable|ShuttingDown|UnknownOutcome)\)"
 )
 
 

@@ -17,7 +17,7 @@ final class ProxyOutage {
     private static final Pattern BROKEN = Pattern.compile("08...|57P0.");
     /** The proxy's other errors with SQLSTATE 40000 come from a transaction that the coordinator knows to be lost. */
     private static final Pattern UNAVAILABLE =
-            Pattern.compile("the proxy is stopping|refused \\((Unreachable|ShuttingDown)\\)");
+            Pattern.compile("proxy is stopping|refused \\((Unreachable|ShuttingDown|UnknownOutcome)\\)");
     private static final Pattern HARMLESS =
             SqlText.beginning("select|with|values|table|show|set|begin|start|savepoint|release|rollback");
     /** Finds a write inside a query, or a function that is called on its own. */
