@@ -51,14 +51,14 @@ func addHook(ctx context.Context, on hooks.Decision, run func(context.Context) e
 		return errShadowed
 	}
 	var isDropped atomic.Bool
-	followsLocal := on == hooks.Commit && scope.FollowLocal(ctx, func(isCommitted bool) {
-		if !isCommitted {
-			isDropped.Store(true)
-			slog.InfoContext(ctx, "accede: dropped a commit hook, because its local transaction or savepoint rolled back")
-		} else if !s.HasXID() {
-			hook.CallAside()
-		}
-	})
+	follower := scope.Follower{Drop: func() {
+		isDropped.Store(true)
+		slog.InfoContext(ctx, "accede: dropped a commit hook, because its local transaction or savepoint rolled back")
+	}}
+	if !s.HasXID() {
+		follower.Hook = &hook
+	}
+	followsLocal := on == hooks.Commit && scope.FollowLocal(ctx, follower)
 	if !s.HasXID() {
 		if on == hooks.Commit && !followsLocal {
 			hook.Call("")

@@ -80,6 +80,9 @@ func (k *key) query(ctx context.Context, query map[Dialect]string, args ...any) 
 	if s := scope.From(ctx); s.HasConflict.Load() {
 		defer s.HasConflict.Store(true)
 	}
+	for _, address := range scope.From(ctx).Unreached() {
+		defer scope.From(ctx).NoteUnreached(address)
+	}
 	// The function may hold the pool's last connection.
 	if deadline := scope.From(ctx).Deadline; !deadline.IsZero() {
 		var cancel context.CancelFunc

@@ -1,11 +1,8 @@
 package accede
 
 import (
-	"bufio"
 	"context"
 	"fmt"
-	"io"
-	"net"
 	"net/http"
 	"sync/atomic"
 
@@ -34,7 +31,7 @@ func serveObserved(next http.Handler, w http.ResponseWriter, r *http.Request) {
 	observed := &observedResponse{ResponseWriter: w, scope: scope.From(r.Context())}
 	// For a handler that writes nothing.
 	defer observed.mark()
-	next.ServeHTTP(observed, r.WithContext(context.WithValue(r.Context(), responseKey{}, observed)))
+	next.ServeHTTP(observed.withInterfaces(), r.WithContext(context.WithValue(r.Context(), responseKey{}, observed)))
 }
 
 var ginObserver = gin.Observer{
@@ -89,32 +86,4 @@ func (o *observedResponse) WriteHeader(status int) {
 func (o *observedResponse) Write(data []byte) (int, error) {
 	o.mark()
 	return o.ResponseWriter.Write(data)
-}
-
-// The other methods keep what net/http's own writer offers.
-
-func (o *observedResponse) Unwrap() http.ResponseWriter { return o.ResponseWriter }
-
-func (o *observedResponse) ReadFrom(source io.Reader) (int64, error) {
-	o.mark()
-	return io.Copy(o.ResponseWriter, source)
-}
-
-func (o *observedResponse) Flush() { _ = o.FlushError() }
-
-func (o *observedResponse) FlushError() error {
-	o.mark()
-	return http.NewResponseController(o.ResponseWriter).Flush()
-}
-
-func (o *observedResponse) Hijack() (net.Conn, *bufio.ReadWriter, error) {
-	return http.NewResponseController(o.ResponseWriter).Hijack()
-}
-
-// CloseNotify is deprecated in net/http, but Gin's Stream needs it.
-func (o *observedResponse) CloseNotify() <-chan bool {
-	if notifier, ok := o.ResponseWriter.(interface{ CloseNotify() <-chan bool }); ok {
-		return notifier.CloseNotify()
-	}
-	return nil
 }

@@ -233,7 +233,7 @@ func (h *heldResponse) hiddenFailure() (failure scope.Failure, isHidden bool) {
 // bodyMayExplain reports whether the handler could know of the failure. After work that was lost or
 // left pending, its body only claims a success.
 func (h *heldResponse) bodyMayExplain() bool {
-	hasCaughtConflict := h.scope.HasConflict.Load() && h.scope.RollBackReason() == ""
+	hasCaughtConflict := (h.scope.HasConflict.Load() || len(h.scope.Unreached()) > 0) && h.scope.RollBackReason() == ""
 	isAware := h.status >= http.StatusBadRequest || h.scope.IsRollBackOnly() || hasCaughtConflict
 	return isAware && !h.isBroken && len(h.body) > 0
 }

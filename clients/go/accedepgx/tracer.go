@@ -3,8 +3,11 @@ package accedepgx
 import (
 	"context"
 	"errors"
+	"net"
+	"strconv"
 	"strings"
 
+	"accede/internal/scope"
 	"accede/internal/session"
 
 	"github.com/jackc/pgx/v5"
@@ -79,6 +82,22 @@ var closed = func() chan struct{} {
 func (refusal) Done() <-chan struct{} { return closed }
 
 func (r refusal) Err() error { return r.err }
+
+type addressKey struct{}
+
+func (tracer) TraceConnectStart(ctx context.Context, data pgx.TraceConnectStartData) context.Context {
+	name := net.JoinHostPort(data.ConnConfig.Host, strconv.Itoa(int(data.ConnConfig.Port)))
+	return context.WithValue(ctx, addressKey{}, session.AddressOf(name))
+}
+
+func (tracer) TraceConnectEnd(ctx context.Context, data pgx.TraceConnectEndData) {
+	address := ctx.Value(addressKey{}).(*session.Address)
+	if data.Err != nil {
+		address.NoteFailure(scope.From(ctx), data.Err)
+	} else {
+		sessionOf(data.Conn).NoteAddress(address)
+	}
+}
 
 func (tracer) TraceQueryStart(ctx context.Context, conn *pgx.Conn, data pgx.TraceQueryStartData) context.Context {
 	ctx = traced{}.begin(sessionOf(conn).Start(ctx, textOf(conn, data.SQL)))

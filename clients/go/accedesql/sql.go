@@ -12,12 +12,14 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"net/url"
 	"os"
 	"strings"
 
 	"accede"
 	"accede/internal/database"
 	"accede/internal/gate"
+	"accede/internal/scope"
 	"accede/internal/session"
 	"accede/internal/sqlconn"
 )
@@ -108,9 +110,11 @@ type connector struct {
 
 // newConnector takes the data source name, if it is known.
 func newConnector(inner driver.Connector, name string) connector {
+	address := session.AddressOf(addressIn(name))
 	open := func(ctx context.Context) (*sqlconn.Raw, *session.Session, error) {
 		conn, err := inner.Connect(ctx)
 		if err != nil {
+			address.NoteFailure(scope.From(ctx), err)
 			return nil, nil, err
 		}
 		raw := sqlconn.NewRaw(conn)
@@ -118,6 +122,7 @@ func newConnector(inner driver.Connector, name string) connector {
 		if err != nil {
 			return nil, nil, errors.Join(err, conn.Close())
 		}
+		chosen.NoteAddress(address)
 		chosen.NoteLogin(name)
 		if !chosen.IsMySQL() {
 			chosen.NoteLogin(os.Getenv("PGOPTIONS"))
@@ -125,6 +130,17 @@ func newConnector(inner driver.Connector, name string) connector {
 		return raw, chosen, nil
 	}
 	return connector{inner, new(database.Pool), &sqlconn.Pool{Open: open}}
+}
+
+// addressIn returns the host and port in a URL or in a name for MySQL, or else the whole name.
+func addressIn(name string) string {
+	if parsed, err := url.Parse(name); err == nil && parsed.Port() != "" {
+		return parsed.Host
+	}
+	if _, rest, isMySQL := strings.CutLast(name, "@tcp("); isMySQL {
+		name, _, _ = strings.Cut(rest, ")")
+	}
+	return name
 }
 
 func (c connector) Connect(ctx context.Context) (driver.Conn, error) {

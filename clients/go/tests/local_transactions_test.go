@@ -9,11 +9,15 @@ import (
 	"os"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
+	"time"
 
 	"accede"
 	"accede/accedepgx"
 
+	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgxpool"
 	gormmysql "gorm.io/driver/mysql"
 	"gorm.io/gorm"
 	"gorm.io/gorm/logger"
@@ -83,14 +87,41 @@ func TestHookFollowsTheSavepointsOfGORM(t *testing.T) {
 	rows.expect("kept last")
 }
 
+func TestHooksOfALocalCommitRunInOrderAfterOneWait(t *testing.T) {
+	db, rows := openMySQL(t, 1), newItems(t, "ACCEDE_TEST_MYSQL_DIRECT_URL")
+	hooks, job := make(journal, 9), accede.Job(t.Context())
+	tx := must(db.BeginTx(job, nil))
+	check(t, rows.add(job, tx, "own"))
+	for _, name := range []string{"1", "2", "3", "4", "5"} {
+		check(t, accede.AfterCommit(job, func(ctx context.Context) error {
+			defer func() { hooks <- name }()
+			if name == "5" {
+				return nil
+			}
+			return db.PingContext(ctx) // waits for the connection of the commit
+		}))
+	}
+	began := time.Now()
+	check(t, tx.Commit())
+	waited := time.Since(began)
+	awaitHooks(t)
+	equal(t, hooks.read(), "1 2 3 4 5")
+	equal(t, waited < 4*time.Second, true)
+}
+
 // cuttable returns an address that leads to the server of the variable, and a function that breaks its connections.
-func cuttable(t *testing.T, variable string) (target, address string, cut func()) {
+// While isDown is set, new connections fail.
+func cuttable(t *testing.T, variable string, isDown *atomic.Bool) (target, address string, cut func()) {
 	target = must(url.Parse(os.Getenv(variable))).Host
 	listener := must(net.Listen("tcp", "127.0.0.1:0"))
 	t.Cleanup(func() { listener.Close() })
 	open := make(chan net.Conn, 100)
 	go func() {
 		for client, err := listener.Accept(); err == nil; client, err = listener.Accept() {
+			if isDown.Load() {
+				client.Close()
+				continue
+			}
 			server := must(net.Dial("tcp", target))
 			open <- client
 			open <- server
@@ -116,7 +147,7 @@ func TestBrokenConnectionPreventsTheCommitOnlyAfterAWrite(t *testing.T) {
 				variable, write = "ACCEDE_TEST_MYSQL_PROXY_URL", items.sql("INSERT INTO item (name) VALUES (?)")
 				source = mySQLDSN(variable, "")
 			}
-			target, address, cut := cuttable(t, variable)
+			target, address, cut := cuttable(t, variable, new(atomic.Bool))
 			db := openWith(t, driver, strings.Replace(source, target, address, 1))
 			ignoringAfter := func(first string, args ...any) error {
 				return accede.Transaction(t.Context(), "ignores", func(ctx context.Context) error {
@@ -144,6 +175,67 @@ func TestBrokenConnectionPreventsTheCommitOnlyAfterAWrite(t *testing.T) {
 				_, _ = stale.ExecContext(ctx, write, rand.Text())
 				return nil
 			}), "was not repeated")
+		})
+	}
+}
+
+func TestUnreachableProxyPreventsTheCommitUntilItAnswers(t *testing.T) {
+	// Each use runs a statement, or only begins a local transaction.
+	type use func(context.Context) error
+	open := func(t *testing.T, driver, variable, address string) (read, begin use) {
+		source := proxyURL(variable)
+		if driver == "mysql" {
+			source = mySQLDSN(variable, "")
+		}
+		source = strings.Replace(source, must(url.Parse(os.Getenv(variable))).Host, address, 1)
+		if driver == "pgxpool" {
+			pool := openPool(t, must(pgxpool.ParseConfig(source)))
+			return func(ctx context.Context) error { return errorOf(pool.Exec(ctx, "SELECT 1")) },
+				func(ctx context.Context) error { return pgx.BeginFunc(ctx, pool, func(pgx.Tx) error { return nil }) }
+		}
+		db := openWith(t, driver, source)
+		return func(ctx context.Context) error { return errorOf(db.ExecContext(ctx, "SELECT 1")) },
+			func(ctx context.Context) error { return inSQLTx(ctx, db, func(*sql.Tx) error { return nil }) }
+	}
+	ignoringErrors := func(uses ...use) error {
+		return accede.Transaction(t.Context(), "ignores", func(ctx context.Context) error {
+			for _, use := range uses {
+				_ = use(ctx)
+			}
+			return nil
+		})
+	}
+	elsewhere := newWriter(t)
+	for _, driver := range []string{"pgxpool", "pgx", "postgres", "mysql"} {
+		t.Run(driver, func(t *testing.T) {
+			proxy, direct := "ACCEDE_TEST_PROXY_URL", "ACCEDE_TEST_DIRECT_URL"
+			if driver == "mysql" {
+				proxy, direct = "ACCEDE_TEST_MYSQL_PROXY_URL", "ACCEDE_TEST_MYSQL_DIRECT_URL"
+			}
+			var isDown atomic.Bool
+			_, address, cut := cuttable(t, proxy, &isDown)
+			_, directAddress, cutDirect := cuttable(t, direct, &isDown)
+			read, begin := open(t, driver, proxy, address)
+			readDirectly, _ := open(t, driver, direct, directAddress)
+			check(t, readDirectly(t.Context()))
+			stop := func(context.Context) error {
+				isDown.Store(true)
+				cut()
+				cutDirect()
+				return nil
+			}
+			start := func(context.Context) error {
+				isDown.Store(false)
+				return nil
+			}
+			const reason = "could not connect to accede proxy"
+			rolledBack(t, ignoringErrors(stop, read, elsewhere), reason)
+			rolledBack(t, ignoringErrors(start, read, stop, begin), reason)
+			check(t, ignoringErrors(readDirectly, readDirectly))
+			check(t, ignoringErrors(func(ctx context.Context) error { return read(accede.Local(ctx)) }))
+			check(t, ignoringErrors(begin, start, read))
+			cut()
+			check(t, accede.Transaction(t.Context(), "replaces", begin))
 		})
 	}
 }

@@ -52,7 +52,8 @@ func (o Observer) observeNode(node reflect.Value) {
 	o.observeChain(node.FieldByName("handlers"))
 }
 
-// observeChain puts the observer before the route's own handler, and after each recovery.
+// observeChain puts the observer before the route's own handler, and after each recovery. It also
+// comes first, so that all handlers see the same writer.
 func (o Observer) observeChain(field reflect.Value) {
 	chain := reflect.NewAt(field.Type(), field.Addr().UnsafePointer()).Elem()
 	observer := reflect.MakeFunc(chain.Type().Elem(), o.serve)
@@ -62,7 +63,7 @@ func (o Observer) observeChain(field reflect.Value) {
 		if handler.Pointer() == observer.Pointer() {
 			return
 		}
-		if followsRecovery || int(at.Int()) == chain.Len()-1 {
+		if at.Int() == 0 || followsRecovery || int(at.Int()) == chain.Len()-1 {
 			handlers = append(handlers, observer)
 		}
 		handlers = append(handlers, handler)
@@ -80,7 +81,7 @@ func (o Observer) serve(arguments []reflect.Value) []reflect.Value {
 	field := context.Elem().FieldByName("Writer")
 	// The application may assert the type of a writer of its own.
 	if inner, ok := field.Interface().(responseWriter); ok && field.Elem().Type().String() == "*gin.responseWriter" {
-		if observed := reflect.ValueOf(observedWriter{inner, o, request}); observed.Type().Implements(field.Type()) {
+		if observed := reflect.ValueOf(&observedWriter{inner, o, request}); observed.Type().Implements(field.Type()) {
 			field.Set(observed)
 		}
 	}
@@ -110,15 +111,16 @@ type responseWriter interface {
 	Written() bool
 }
 
+// observedWriter is used as a pointer, because middleware may compare writers, or use them as keys.
 type observedWriter struct {
 	responseWriter
 	observer Observer
 	request  *http.Request
 }
 
-func (w observedWriter) WriteHeader(status int) {
+func (w *observedWriter) WriteHeader(status int) {
 	w.responseWriter.WriteHeader(status)
 	w.observer.SetsStatus(w.request, status)
 }
 
-func (w observedWriter) Unwrap() http.ResponseWriter { return w.responseWriter }
+func (w *observedWriter) Unwrap() http.ResponseWriter { return w.responseWriter }

@@ -94,15 +94,20 @@ func (l *List) update(change func()) {
 	}
 }
 
-// CallAside runs the hook of a local commit, whose connection is not free yet. The hook may need that
-// connection, so the commit waits for it only briefly.
-func (h Hook) CallAside() {
-	waiting.Add(1)
+// CallAside runs the hooks of a local commit in order. They may need its connection, which is not free yet,
+// so the commit waits for them only briefly.
+func CallAside(all []Hook) {
+	if len(all) == 0 {
+		return
+	}
+	waiting.Add(int32(len(all)))
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
-		defer waiting.Add(-1)
-		h.Call("")
+		defer waiting.Add(int32(-len(all)))
+		for _, hook := range all {
+			hook.Call("")
+		}
 	}()
 	select {
 	case <-done:

@@ -4,6 +4,8 @@ import (
 	"context"
 	"errors"
 	"sync"
+
+	"accede/internal/hooks"
 )
 
 // Locals has the open local transactions of one request, whichever scopes they began in. Outside the
@@ -18,9 +20,15 @@ type LocalTransaction interface {
 	// HasOrdinaryWrites reports whether it began in a request or job, outside Local, and has written.
 	// It may ask the database.
 	HasOrdinaryWrites() bool
-	// Follow calls ended with the fate of the work so far, and returns true, if the calling goroutine has written
+	// Follow ties the follower to the work so far, and returns true, if the calling goroutine has written
 	// in it under the scope's XID. In doubt, the work counts as committed.
-	Follow(s *Scope, ended func(isCommitted bool)) bool
+	Follow(s *Scope, f Follower) bool
+}
+
+// Follower is a commit hook that shares the fate of a local transaction's work.
+type Follower struct {
+	Hook *hooks.Hook // runs at the local commit; nil if it waits for the global one
+	Drop func()      // called if the work rolls back
 }
 
 type localsKey struct{}
@@ -66,9 +74,9 @@ func (l *Locals) olderThan(tick Tick) (older []LocalTransaction) {
 }
 
 // FollowLocal is [LocalTransaction.Follow] for the only one of ctx. It returns false if there are none or several.
-func FollowLocal(ctx context.Context, ended func(isCommitted bool)) bool {
+func FollowLocal(ctx context.Context, f Follower) bool {
 	open := LocalsOf(ctx).olderThan(Forever)
-	return len(open) == 1 && open[0].Follow(From(ctx), ended)
+	return len(open) == 1 && open[0].Follow(From(ctx), f)
 }
 
 // CheckEnclosing comes before an action or a saga, in a global transaction that began at the given tick.

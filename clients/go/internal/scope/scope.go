@@ -88,6 +88,8 @@ type Scope struct {
 	promised Tick
 	stored   Tick // when a joined transaction last stored the result of its key
 	lost     map[*Attempt]string
+
+	unreached []any // see NoteUnreached
 }
 
 // Work is something that may still change the database on behalf of a scope.

@@ -74,11 +74,15 @@ func (s *Scope) NoteCall(mayWrite bool) (answered func(values func(name string) 
 	}
 }
 
-// checkConflict says why the scope must not end with a success after a conflict, or returns "".
+// checkConflict says why the scope must not end with a success after a conflict or a failure to connect, or returns "".
 func (s *Scope) checkConflict() string {
 	if s.HasConflict.Load() {
 		return "a local transaction met a serialization failure, a deadlock or a broken connection, and was not repeated; " +
 			"return its error, or after a conflict use Retry"
+	}
+	if len(s.Unreached()) > 0 {
+		return "the service could not connect to accede proxy or begin a local transaction there, and did not repeat that " +
+			"work; return the error, and check the proxy with `accede status`, or use Local for a database that is optional"
 	}
 	return ""
 }

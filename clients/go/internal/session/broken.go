@@ -30,6 +30,10 @@ func (st *Statement) followBreak(err error, mayBeSent bool) {
 			"could not complete it; return the error, and check the proxy with `accede status`")
 	case mayWrite:
 		st.scope.HasConflict.Store(true)
+	case slices.Contains(st.parts, begin):
+		for _, address := range s.addresses {
+			address.NoteFailure(st.scope, err)
+		}
 	}
 }
 

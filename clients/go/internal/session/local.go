@@ -4,6 +4,7 @@ import (
 	"slices"
 	"strings"
 
+	"accede/internal/hooks"
 	"accede/internal/scope"
 	"accede/internal/stack"
 )
@@ -23,8 +24,8 @@ type namedSavepoint struct {
 }
 
 type follower struct {
+	scope.Follower
 	added scope.Tick
-	ended func(isCommitted bool)
 }
 
 // HasOrdinaryWrites implements [scope.LocalTransaction].
@@ -46,7 +47,7 @@ func (t *transaction) HasOrdinaryWrites() bool {
 }
 
 // Follow implements [scope.LocalTransaction].
-func (t *transaction) Follow(of *scope.Scope, ended func(isCommitted bool)) bool {
+func (t *transaction) Follow(of *scope.Scope, f scope.Follower) bool {
 	s := t.session
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -57,12 +58,12 @@ func (t *transaction) Follow(of *scope.Scope, ended func(isCommitted bool)) bool
 	if (of != t.writer && (of.HasXID() || t.writer.HasXID())) || t.goroutine != stack.Goroutine() {
 		return false
 	}
-	t.followers = append(t.followers, follower{scope.Now(), ended})
+	t.followers = append(t.followers, follower{f, scope.Now()})
 	return true
 }
 
-// addToHistory returns the followers whose work the statement has committed. Call them without the lock.
-func (st *Statement) addToHistory(err error) (committed []follower) {
+// addToHistory returns the hooks that are due because the statement has committed. Call them without the lock.
+func (st *Statement) addToHistory(err error) (due []hooks.Hook) {
 	s, t := st.session, st.session.tx
 	if t == nil || t.locals == nil || st.isPreparing {
 		return nil
@@ -79,11 +80,16 @@ func (st *Statement) addToHistory(err error) (committed []follower) {
 	}
 	switch {
 	case slices.Contains(st.parts, commit) && (err == nil || (isOutcomeUnknown(err) && s.status != Failed)):
-		committed, t.history = t.followers, history{}
+		for _, f := range t.followers {
+			if f.Hook != nil {
+				due = append(due, *f.Hook)
+			}
+		}
+		t.history = history{}
 	case slices.Contains(st.parts, rollBack):
 		t.undoSince(0)
 	}
-	return committed
+	return due
 }
 
 func (h *history) followSavepoint(verb, name string) {
@@ -111,7 +117,7 @@ func (h *history) undoSince(tick scope.Tick) {
 	}
 	h.followers = slices.DeleteFunc(h.followers, func(f follower) bool {
 		if f.added > tick {
-			f.ended(false)
+			f.Drop()
 		}
 		return f.added > tick
 	})

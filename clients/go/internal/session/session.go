@@ -60,6 +60,8 @@ type Session struct {
 	running []*Statement
 	entered []*scope.Scope // have the XID that was told, or writes in the open local transaction
 
+	addresses []*Address // see NoteAddress
+
 	proxyReads string // what the proxy has announced as readsParameter, or unsure
 	toldReads  string // the connection's value of that, or unsure
 

@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 
+	"accede/internal/hooks"
 	"accede/internal/scope"
 )
 
@@ -140,13 +141,9 @@ func (st *Statement) End(err error) error {
 		return err
 	}
 	s := st.session
-	var committed []follower
+	var due []hooks.Hook
 	// After the unlock, because a hook may use the connection.
-	defer func() {
-		for _, f := range committed {
-			f.ended(true)
-		}
-	}()
+	defer func() { hooks.CallAside(due) }()
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	at := slices.Index(s.running, st)
@@ -162,7 +159,7 @@ func (st *Statement) End(err error) error {
 		st.isPreparing = true
 		st.record(nil)
 	} else {
-		committed = st.addToHistory(err)
+		due = st.addToHistory(err)
 		st.record(err)
 	}
 	return err
@@ -177,6 +174,7 @@ func (st *Statement) record(err error) {
 		s.marked = unsure
 	}
 	st.followBreak(err, !st.isPreparing)
+	st.noteAnswer(err)
 	st.noteRefusal(err)
 	s.readAnnouncement()
 	if !st.isPreparing {
