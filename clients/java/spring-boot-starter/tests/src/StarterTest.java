@@ -203,11 +203,12 @@ class StarterTest {
     }
 
     @Test
-    void exceptionHandlerCannotTurnAFailureAfterAWriteIntoASuccess() throws Exception {
+    void exceptionHandlerCannotTurnAFailureIntoASuccessEvenBeforeAnyWrite() throws Exception {
         String url = "http://127.0.0.1:" + app.getEnvironment().getProperty("local.server.port") + "/fail/{status}";
         UnaryOperator<String> client =
                 status -> app.getBean(RestTemplate.class).postForObject(url, null, String.class, status);
         Support.assertRollsBack("status 424", swallowing(client, "200"));
+        Support.assertRollsBack("status 424", swallowing(client, "302"));
         Support.ACCEDE.transaction("allows", swallowing(client, "404"));
         assertEquals("sorry", client.apply("200"));
         Support.assertRollsBack("status 424", () -> assertEquals("sorry",

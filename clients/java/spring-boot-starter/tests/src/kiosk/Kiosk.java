@@ -18,8 +18,6 @@ public class Kiosk extends WebMvcConfigurationSupport {
     static class Window {
         @PostMapping("/fail")
         void fail() {
-            // That counts as a write.
-            XidContext.afterCommit(() -> { });
             throw new IllegalStateException();
         }
 

@@ -18,7 +18,7 @@ final class RequestFailure {
     /** Null until the coordinator has been asked. */
     private volatile Boolean isRolledBack;
     private volatile boolean isExcused;
-    /** The class of an exception that followed a write, or null. Its message may not be meant for callers. */
+    /** The class of an exception of the handler, or null. Its message may not be meant for callers. */
     private volatile String exception;
 
     RequestFailure(Scope scope, String request, boolean isSafeMethod) {
@@ -28,15 +28,17 @@ final class RequestFailure {
     }
 
     void noteException(Throwable error) {
-        if (scope.countWrites() > 0) {
-            exception = error.getClass().getName();
-        }
+        exception = error.getClass().getName();
     }
 
     /** Makes the finished scope rollback-only if this HTTP status, which is no error, hides a failure. */
     void checkSuccess(int status) {
-        if (status < 300 && exception != null && !scope.mayBeRepeated()) {
-            report("threw " + exception + ", which an exception handler turned into " + status);
+        if (exception != null) {
+            String failure = "threw " + exception + ", which an exception handler turned into " + status;
+            // Even without a write, because the caller would take a refusal for a success and commit its own part.
+            scope.rollBackOnly(request + " " + failure + "; respond with an error status, or catch a harmless"
+                    + " exception in the controller");
+            report(failure);
         } else if (Headers.isFinalRedirect(status) && !isSafeMethod && !scope.hasWritten()) {
             scope.failLate(request + " was redirected with " + status + " before it did anything, as to a login page;"
                     + " authenticate the call, use the final URL, or respond with 2xx");

@@ -76,8 +76,8 @@ public final class XidFilter implements Filter {
     }
 
     /**
-     * For a framework's integration: says that the request's handler has thrown. Under an XID and after a write, an
-     * exception handler then cannot turn that into a success.
+     * For a framework's integration: says that the request's handler has thrown. Under an XID, an exception handler
+     * then cannot turn that into a success.
      */
     public static void noteException(ServletRequest request, Throwable error) {
         if (request.getAttribute(EXCHANGE) instanceof Exchange exchange) {

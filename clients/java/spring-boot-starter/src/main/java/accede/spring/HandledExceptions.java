@@ -8,8 +8,8 @@ import org.springframework.web.servlet.HandlerExceptionResolver;
 import org.springframework.web.servlet.ModelAndView;
 
 /**
- * Keeps an {@code @ExceptionHandler} from reporting a request that wrote and then failed as a success, such as 200 with
- * an error code in its body. It resolves nothing, and only tells the filter.
+ * Keeps an {@code @ExceptionHandler} from reporting a failed request as a success, such as 200 with an error code in
+ * its body. It resolves nothing, and only tells the filter.
  */
 final class HandledExceptions implements HandlerExceptionResolver, Ordered {
     @Override
