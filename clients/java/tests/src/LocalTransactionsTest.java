@@ -11,6 +11,8 @@ import java.util.concurrent.CountDownLatch;
 import java.util.concurrent.FutureTask;
 import org.junit.jupiter.api.AfterEach;
 import org.junit.jupiter.api.Test;
+import org.junit.jupiter.params.ParameterizedTest;
+import org.junit.jupiter.params.provider.EnumSource;
 
 /** Local transactions of plain JDBC around a global one, and around commit hooks. */
 class LocalTransactionsTest {
@@ -98,6 +100,38 @@ class LocalTransactionsTest {
             }
         });
         assertEquals(List.of("before the inner savepoint"), ran);
+    }
+
+    @ParameterizedTest
+    @EnumSource(names = {"MYSQL", "MARIADB_PREPARED"})
+    void hookSurvivesAnImplicitCommit(Items.Driver driver) throws Exception {
+        try (var items = new Items(driver, Items.PROXY, 1)) {
+            XidContext.local(() -> {
+                try (var connection = items.begin()) {
+                    items.add(connection, "a");
+                    hook("rolled back after DDL");
+                    items.run(connection, "ALTER TABLE item COMMENT 'changed'");
+                    connection.rollback();
+                    assertEquals(List.of("rolled back after DDL"), ran);
+
+                    items.add(connection, "undone");
+                    hook("undone");
+                    items.run(connection, "SET @unrelated = 1");
+                    connection.rollback();
+
+                    items.add(connection, "b");
+                    items.run(connection, "ALTER TABLE item COMMENT 'changed again'");
+                    hook("registered after DDL");
+                    connection.rollback();
+
+                    items.add(connection, "c");
+                    hook("closed after failed DDL");
+                    Support.assertSqlState("42S01", () -> items.run(connection, "CREATE TABLE item (id int)"));
+                }
+            });
+            items.expect("a b c");
+            assertEquals(List.of("rolled back after DDL", "registered after DDL", "closed after failed DDL"), ran);
+        }
     }
 
     @Test

@@ -103,6 +103,10 @@ final class Checkout implements PendingWork {
     private Object send(String sql, Statement statement, Call call) throws Throwable {
         boolean couldCommit = !proxy.hasFailed();
         boolean hasCommitted = false;
+        // After a batch, even a later hook follows the local transaction without asking whether it has written.
+        if ((hasBatch || !hooks.isEmpty()) && proxy.mayCommitUnseen(sql)) {
+            hooks.notePossibleCommit();
+        }
         try {
             Object result = watch(sql, statement != null && proxy.isAutoCommit(),
                     () -> proxy.execute(sql, statement, call));
@@ -348,7 +352,7 @@ final class Checkout implements PendingWork {
     }
 
     Object rollBack(Call call) throws Throwable {
-        return locked(() -> {
+        Object result = locked(() -> {
             // Even without a write, because an ORM may not have flushed it.
             settleKeyResult(true);
             noteRollBack();
@@ -363,6 +367,8 @@ final class Checkout implements PendingWork {
                 noteEnd(false);
             }
         });
+        hooks.runDue(container);
+        return result;
     }
 
     Object close(Call call) throws Throwable {

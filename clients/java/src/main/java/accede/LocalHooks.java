@@ -27,6 +27,8 @@ final class LocalHooks {
     /** The hooks without an XID whose local transaction has committed. */
     private final List<Hook> due = new ArrayList<>();
     private final List<Hook> dueAtClose = new ArrayList<>();
+    /** Whether a statement may have committed writes of the local transaction, so that a rollback proves nothing. */
+    private boolean mayHaveCommitted;
 
     /** Returns null in any doubt, because a lost hook is worse than one that runs after a local rollback. */
     static LocalHooks ofWritingTransaction(Scope scope) {
@@ -77,12 +79,17 @@ final class LocalHooks {
         }
     }
 
+    synchronized void notePossibleCommit() {
+        mayHaveCommitted = true;
+    }
+
     /** Called when the local transaction has ended. A hook under an XID stays with its scope after a commit. */
     synchronized void end(boolean hasCommitted) {
-        if (hasCommitted) {
+        if (hasCommitted || mayHaveCommitted) {
             entries.stream().filter(entry -> entry.scope.xid == null).map(Entry::hook).forEach(due::add);
             entries.clear();
         }
+        mayHaveCommitted = false;
         dropFrom(0, "its local transaction did not commit");
     }
 
@@ -118,6 +125,7 @@ final class LocalHooks {
     /** Called once the connection has been closed. */
     void close() {
         take(dueAtClose).forEach(Hook::runWithoutXid);
+        take(due).forEach(Hook::runWithoutXid);
     }
 
     private synchronized List<Hook> take(List<Hook> hooks) {

@@ -24,6 +24,10 @@ final class MySqlSession implements ProxySession {
     private static final Pattern COMMIT = Pattern.compile("commit( work)?");
     private static final Pattern ROLLBACK = Pattern.compile("rollback( work)?");
     private static final Pattern MAY_COMMIT = SqlText.beginning("begin|start|commit|set .*autocommit");
+    /** Any other statement may commit implicitly, as DDL does, or run one that does, as CALL can. */
+    private static final Pattern NEVER_COMMITS = SqlText.beginning("select|with|values|table|insert|update|delete"
+            + "|replace|do|show|explain|describe|desc|use|savepoint|release|rollback|(create|drop) temporary"
+            + "|set(?! .*autocommit| password| default role| statement)");
 
     /** What lasts as long as the physical connection. */
     private static final class Link {
@@ -145,6 +149,12 @@ final class MySqlSession implements ProxySession {
         } catch (SQLException cannotTell) {
             return isInTransaction ? UNKNOWN : UNWRITTEN_STATE;
         }
+    }
+
+    @Override
+    public boolean mayCommitUnseen(String sql) {
+        var text = SqlText.ofMySql(sql);
+        return !hasFailed() && !text.isOne(COMMIT) && !text.hasOnly(NEVER_COMMITS);
     }
 
     @Override

@@ -94,6 +94,11 @@ interface ProxySession {
         return this instanceof MySqlSession ? SqlText.ofMySql(sql) : SqlText.ofPostgreSql(sql);
     }
 
+    /** Whether this text may commit a local transaction that still seems open afterwards, even if the text fails. */
+    default boolean mayCommitUnseen(String sql) {
+        return false;
+    }
+
     /** Returns whether writes under an XID have committed since the last call. It takes no round trip. */
     boolean takeCommittedWrites();
 
