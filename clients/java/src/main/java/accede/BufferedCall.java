@@ -204,7 +204,7 @@ final class BufferedCall<Q, R> extends SimpleForwardingServerCall<Q, R> {
         // An error may consist of trailers alone, and headers would keep its client from retrying.
         Metadata last = hasSentHeaders ? trailers : confirming(trailers);
         last = with(last, Headers.WRITTEN, scope.hasWritten() && !isHarmless ? "1" : "0");
-        if (scope.isRetryable()) {
+        if (scope.conflicts.isRetryable()) {
             last = with(last, Headers.RETRYABLE, "1");
         }
         super.close(status, objection == null ? last : with(last, StrictCall.ROLLBACK_ONLY_HEADER, "1"));

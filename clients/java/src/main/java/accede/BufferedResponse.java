@@ -232,7 +232,7 @@ final class BufferedResponse extends HttpServletResponseWrapper {
             container.setHeader(StrictCall.ID_HEADER, scope.callId);
         }
         container.setHeader(Headers.WRITTEN, scope.hasWritten() && !isHarmless ? "1" : "0");
-        if (scope.isRetryable()) {
+        if (scope.conflicts.isRetryable()) {
             container.setHeader(Headers.RETRYABLE, "1");
         }
         if (scope.rollBackReason() != null && !isHarmless) {

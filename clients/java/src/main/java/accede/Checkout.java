@@ -23,11 +23,11 @@ final class Checkout implements PendingWork {
     private static final Set<String> REFUSALS = Set.of("0A000", "25006");
     /** The SQLSTATEs after which a commit may or may not have happened, such as those of a broken connection. */
     private static final Pattern UNKNOWN_OUTCOME = Pattern.compile("08...|57P0.|40003");
-    private static final Pattern WRITE = SqlText.beginning("insert|update|delete|merge|replace|truncate");
     private static final Pattern COMMIT = SqlText.beginning("commit|end");
 
     final LocalTransaction local = new LocalTransaction(this);
     final LocalHooks hooks = new LocalHooks();
+    final PlainWrites plainWrites;
 
     private final Connection connection;
     private final ProxySession proxy;
@@ -48,14 +48,13 @@ final class Checkout implements PendingWork {
     private volatile boolean wasOpenAtResponse;
     /** Whether an idempotency key's result was stored while the current local transaction was open. */
     private volatile boolean wasOpenAtKeyResult;
-    /** See {@link #allowPlainWrites}. */
-    private volatile boolean allowsPlainWrites;
 
     Checkout(Connection connection, XidDataSource.Container container, Runnable leaveGate) throws SQLException {
         this.connection = connection;
         this.container = container;
         this.leaveGate = leaveGate;
         proxy = ProxySession.of(connection);
+        plainWrites = new PlainWrites(proxy, container);
     }
 
     /**
@@ -82,7 +81,7 @@ final class Checkout implements PendingWork {
                 if (current.xid != null && !proxy.isProxied() && !isClosed()) {
                     return proxy.execute(sql, statement, () -> proxy.guard().execute(sql, statement, call));
                 }
-                warnIfRefusedLater(current, sql);
+                plainWrites.warnIfRefusedLater(current, sql);
                 isSent = !isClosed();
                 return send(sql, statement, call);
             } catch (SQLException error) {
@@ -176,7 +175,7 @@ final class Checkout implements PendingWork {
         try {
             Object result = call.run();
             if (canCommit && !proxy.isInTransaction()) {
-                scope.setConflict(false);
+                scope.conflicts.setUnresolved(false);
             }
             return result;
         } catch (SQLException error) {
@@ -187,7 +186,7 @@ final class Checkout implements PendingWork {
                 noteLoss(mayHaveWritten || wasOpen && ProxyOutage.mayWrite(proxy, sql));
             }
             if (Retry.isConflict(error)) {
-                scope.setConflict(true);
+                scope.conflicts.setUnresolved(true);
             } else if (canCommit && UNKNOWN_OUTCOME.matcher(String.valueOf(error.getSQLState())).matches()
                     && !proxy.read(sql).isOne(SqlText.SELECT)) {
                 noteWrite();
@@ -204,7 +203,7 @@ final class Checkout implements PendingWork {
 
     private void noteWrite() {
         scope.noteWrite();
-        scope.noteProgress();
+        scope.conflicts.noteProgress();
         Effects.noteCommittedWrite(scope);
     }
 
@@ -260,7 +259,7 @@ final class Checkout implements PendingWork {
         boolean staysBehind = current != scope && scope.xid != null && !scope.isFinished() && hasOpenWrite();
         boolean isOpen = current.track(this);
         try {
-            proxy.tell(current.xid == null ? valueWithoutXid(current)
+            proxy.tell(current.xid == null ? plainWrites.valueFor(current)
                     : isOpen ? current.xid.toString() : ProxySession.CLOSED);
             proxy.tellReads(current.readsWait());
         } catch (SQLException refused) {
@@ -274,33 +273,6 @@ final class Checkout implements PendingWork {
             moveTo(current);
         } else if (!scope.xid.equals(current.xid)) {
             current.untrack(this);
-        }
-    }
-
-    /** Until the local transaction ends, its statements without an XID run as in {@link XidContext#local}. */
-    void allowPlainWrites() {
-        allowsPlainWrites = true;
-    }
-
-    private String valueWithoutXid(Scope current) {
-        boolean isImplied = current == Scope.NONE ? needsNoMark() || isInJob() : current.isLocal();
-        // Without the proxy, the capture would refuse local writes, which the application has not asked for.
-        boolean isLocal = isImplied && proxy.isProxied() || current.isExplicitlyLocal() || allowsPlainWrites;
-        return isLocal ? ProxySession.LOCAL : ProxySession.NO_XID;
-    }
-
-    private boolean needsNoMark() {
-        return Contextless.isOrdinary() && !proxy.hasOwnDefault();
-    }
-
-    private boolean isInJob() {
-        return container != null && container.isStarting() || BackgroundJobs.isRunning();
-    }
-
-    private void warnIfRefusedLater(Scope current, String sql) {
-        if (current == Scope.NONE && Contextless.awaitsWarning() && proxy.isProxied() && needsNoMark()
-                && !allowsPlainWrites && proxy.read(sql).has(WRITE) && !isInJob()) {
-            Contextless.warn();
         }
     }
 
@@ -332,7 +304,7 @@ final class Checkout implements PendingWork {
                 settleKeyResult(!hasCommitted);
                 noteEnd(hasCommitted);
                 wasOpenAtResponse = false;
-                allowsPlainWrites = false;
+                plainWrites.endTransaction();
                 local.withdrawAnnouncement();
             }
         });
@@ -408,7 +380,7 @@ final class Checkout implements PendingWork {
             scope.failLate("a local transaction rolled back its writes after the response was produced");
         }
         wasOpenAtResponse = false;
-        allowsPlainWrites = false;
+        plainWrites.endTransaction();
         local.withdrawAnnouncement();
         local.setOpen(false);
     }

@@ -71,7 +71,7 @@ public final class Messages {
                 statement.execute("SET LOCAL accede.xid = ''");
             }
         } else if (connection.isWrapperFor(Checkout.class)) {
-            connection.unwrap(Checkout.class).allowPlainWrites();
+            connection.unwrap(Checkout.class).plainWrites.allow();
         }
     }
 

@@ -40,6 +40,6 @@ final class ProxyOutage {
 
     /** Notes work that has certainly not happened. Like that of a conflict, it may be repeated. */
     static void noteUnsent(Scope scope) {
-        scope.setUnrepeatedFailure(UNSENT);
+        scope.conflicts.setUnrepeatedFailure(UNSENT);
     }
 }

@@ -84,8 +84,8 @@ final class Retry {
                 if (!isWorthIt || !attempt.canRestart() || !sleep(pause)) {
                     throw error;
                 }
-                scope.setConflict(false);
-                scope.noteProgress();
+                scope.conflicts.setUnresolved(false);
+                scope.conflicts.noteProgress();
                 // The next attempt registers its own.
                 Hook.drop(attempt.commitHooks.stream().filter(scope::withdraw).toList());
             } finally {

@@ -20,8 +20,6 @@ final class Scope {
     static final Scope NONE = new Scope(null, null, null, null, false);
     /** Deliberately outside any transaction. */
     static final Scope LOCAL = outside(Mark.EXPLICIT, null);
-    private static final String CONFLICT = "a local transaction met a deadlock or a serialization failure and was not"
-            + " repeated, so its work is missing; let the error through, or use XidContext.retry";
 
     /** Why a scope without an XID may write. */
     private enum Mark {
@@ -42,6 +40,7 @@ final class Scope {
     final boolean isBorrowed;
     final LateWork late = new LateWork(this);
     final DetachedTasks detached = new DetachedTasks();
+    final Conflicts conflicts = new Conflicts(this);
 
     /** On the clock of {@link System#nanoTime}, or null if it is unknown. */
     private final Long deadline;
@@ -67,9 +66,7 @@ final class Scope {
     private boolean hasLateCommitHook;
     /** Whether {@link #finishRequest} has counted any pending work as a write. */
     private volatile boolean hasCheckedWork;
-    private volatile String unrepeatedFailure;
     private volatile String errorResponse;
-    private volatile boolean isRetryable;
     private volatile List<OrmSessions.Session> changedEarlier = List.of();
     private volatile boolean isFinished;
     private volatile boolean isRequestRunning;
@@ -337,7 +334,7 @@ final class Scope {
             synchronized (this) {
                 unansweredCalls.add(call);
             }
-            noteProgress();
+            conflicts.noteProgress();
         }
         return mayHaveWritten -> noteResponse(call, mayHaveWritten);
     }
@@ -352,54 +349,13 @@ final class Scope {
         }
     }
 
-    /** Returns how a local transaction has failed, as in a conflict, or null once something looks like its repeat. */
-    String unrepeatedFailure() {
-        return unrepeatedFailure;
-    }
-
-    void setUnrepeatedFailure(String reason) {
-        if (xid != null) {
-            unrepeatedFailure = reason;
-            if (CONFLICT.equals(reason)) {
-                isRetryable = true;
-            }
-        }
-    }
-
-    void setConflict(boolean isUnresolved) {
-        setUnrepeatedFailure(isUnresolved ? CONFLICT : null);
-    }
-
-    /**
-     * Whether it or a service that it called has met a conflict, and it has not got past that. Unlike
-     * {@link #unrepeatedFailure}, this is no reason for a rollback, so it outlasts an error handler's reads.
-     */
-    boolean isRetryable() {
-        return isRetryable;
-    }
-
     /** Takes the headers of a call's response. */
     void noteMarks(UnaryOperator<String> headers) {
         if (lostRequest != null && Headers.includes(headers.apply(StrictCall.ROLLBACK_ONLY_HEADER), "1")) {
             lostRequest.noteRefusal();
         }
-        if (xid != null && Headers.includes(headers.apply(Headers.RETRYABLE), "1")) {
-            isRetryable = true;
-        }
-    }
-
-    /** After a retry or a write, an earlier conflict no longer explains a failure. */
-    void noteProgress() {
-        if (rollBackReason == null) {
-            isRetryable = false;
-        }
-    }
-
-    /** Called when the scope's code has succeeded. */
-    void checkConflict() {
-        String failure = unrepeatedFailure;
-        if (failure != null && rollBackReason == null) {
-            rollBackOnly(failure);
+        if (Headers.includes(headers.apply(Headers.RETRYABLE), "1")) {
+            conflicts.noteInCalledService();
         }
     }
 
@@ -475,7 +431,7 @@ final class Scope {
         if (rollBackReason == null) {
             describePending(PendingWork.class).ifPresent(this::rollBackOnly);
         }
-        checkConflict();
+        conflicts.check();
         return Optional.ofNullable(rollBackReason);
     }
 
@@ -499,7 +455,7 @@ final class Scope {
             hasCheckedWork = true;
         }
         if (isSuccess) {
-            checkConflict();
+            conflicts.check();
         }
         if (rollBackReason != null) {
             work().forEach(PendingWork::abandon);

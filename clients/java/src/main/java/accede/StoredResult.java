@@ -54,7 +54,7 @@ record StoredResult(DataSource database, String name, UUID id, String content) {
 
     private byte[] run(Sql sql, Use use) {
         Scope scope = XidContext.scope();
-        String unrepeated = scope.unrepeatedFailure();
+        String unrepeated = scope.conflicts.unrepeatedFailure();
         try {
             return XidContext.retry(() -> {
                 try (var connection = database.getConnection()) {
@@ -70,7 +70,7 @@ record StoredResult(DataSource database, String name, UUID id, String content) {
                     + cause.getMessage(), cause);
         } finally {
             // This commit must not pass for the repeat of the application's local transaction.
-            scope.setUnrepeatedFailure(unrepeated);
+            scope.conflicts.setUnrepeatedFailure(unrepeated);
         }
     }
 

@@ -132,7 +132,7 @@ final class Transaction {
     }
 
     private boolean isRetryable() {
-        return rollback != null && (rollback.isRetryable() || scope.isRetryable());
+        return rollback != null && (rollback.isRetryable() || scope.conflicts.isRetryable());
     }
 
     /** Whether the work may succeed in a new transaction, after {@link #run} has thrown this. */

@@ -47,7 +47,7 @@ public final class XidContext {
         String objection;
         try {
             value = in(scope, work);
-            scope.checkConflict();
+            scope.conflicts.check();
         } finally {
             scope.finishUnchecked();
             // The caller may still wait for that thread before it decides.
