@@ -9,6 +9,7 @@ from collections.abc import AsyncIterator, Collection, Iterator
 from typing import Any
 
 from ._calls.headers import new_call_id, remove_headers, write_headers
+from ._calls.methods import hidden_method
 from ._calls.outgoing import HttpCall, heed_marks, running_call, running_call_id, sending
 from ._context.scope import current_xid
 from ._coordinator.late_work import wait_for_decision, wait_for_decision_async
@@ -40,7 +41,7 @@ def _library_of(client: object) -> Any:
 
 def _hook_each_request(library: Any, client: Any, strict: bool) -> None:
     """The application can replace event hooks, and `send` misses an authentication's requests."""
-    send = client._send_single_request
+    send = hidden_method(client, "_send_single_request")
 
     def send_with_xid(request: Any) -> Any:
         wait_for_decision()
@@ -77,7 +78,7 @@ def _heeded(response: Any) -> Any:
 
 def _hook_each_call(library: Any, client: Any, strict: bool, allow: Collection[int]) -> None:
     """Event hooks would miss errors, and would see the 401 that an authentication flow expects."""
-    plain_send = client.send
+    plain_send = hidden_method(client, "send")
 
     def send(request: Any, **options: Any) -> Any:
         with running_call(new_call_id(request.method)):

@@ -1,12 +1,13 @@
 """Sends the current transaction with the requests of a `requests.Session`."""
 
-from collections.abc import Collection, Iterator
+from collections.abc import Callable, Collection, Iterator
 from typing import Any
 
 from requests import PreparedRequest, Response, Session
 from urllib3.exceptions import ConnectTimeoutError
 
 from ._calls.headers import CALL, new_call_id, write_headers
+from ._calls.methods import hidden_method
 from ._calls.outgoing import HttpCall, heed_marks, running_call, running_call_id, sending
 from ._coordinator.late_work import wait_for_decision
 from ._coordinator.process import note_client
@@ -22,7 +23,7 @@ def install[T: Session](session: T, *, strict: bool = True, allow: Collection[in
     is not in `allow`.
     """
     note_client(strict)
-    plain_send = session.send
+    plain_send: Callable[..., Response] = hidden_method(session, "send")
 
     def send(request: PreparedRequest, call_id: str | None, options: dict[str, Any]) -> Response:
         with running_call(call_id), sending(request.method, request.url, strict):
