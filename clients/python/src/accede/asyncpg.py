@@ -10,8 +10,9 @@ from asyncpg import Connection, FeatureNotSupportedError, InterfaceError, Pool, 
 
 from ._context.scope import current_scope
 from ._coordinator.late_work import learn_decision_async, must_wait
+from ._databases.address import Address
 from ._databases.bypass import Guard, guard_for
-from ._databases.connection import ENDING, Found, Link, State, links
+from ._databases.connection import ENDING, Found, Link, State, link_of, links
 from ._databases.pools.gate import PoolGate
 from ._databases.registry import note_connection, note_database
 
@@ -55,10 +56,13 @@ def _hook_pool(pool: Any) -> None:
 def _add_gate(pool: Any) -> None:
     base, size = type(pool), pool.get_max_size()
     gate = PoolGate("asyncpg.Pool", lambda: size)
+    address = Address()
 
     async def acquire(pool: Any, timeout: float | None) -> Any:
-        with gate.taking(checkout := await gate.enter_async()):
+        with gate.taking(checkout := await gate.enter_async()), address.connecting():
             connection = await base._acquire(pool, timeout)
+        if link := link_of(connection._con):
+            link.note_address(address)
         # Unlike `release`, this future also tells of a connection that was closed.
         if checkout and (in_use := connection._holder._in_use):
             in_use.add_done_callback(lambda _: gate.leave(checkout))

@@ -10,6 +10,7 @@ from typing import Any
 from psycopg import AsyncConnection, AsyncCursor, Connection, Cursor, Error, Transaction, errors
 from psycopg.sql import Composed
 
+from ._databases.address import Address
 from ._databases.after_commit import running_postponed
 from ._databases.bypass import Guard, guard_for
 from ._databases.connection import LIBPQ_STATES, Link, State, links
@@ -41,13 +42,19 @@ def install[Target](target: Target) -> Target:
 
 def _hook_pool(pool: Any) -> None:
     add_gate(pool)
-    take = pool.getconn
+    take, address = pool.getconn, Address()
+
+    def hooked(connection: Any) -> Any:
+        _hook_connection(connection)._accede.note_address(address)
+        return connection
 
     def getconn(*args: Any, **kwargs: Any) -> Any:
-        return _hook_connection(take(*args, **kwargs))
+        with address.connecting(pool):
+            return hooked(take(*args, **kwargs))
 
     async def getconn_async(*args: Any, **kwargs: Any) -> Any:
-        return _hook_connection(await take(*args, **kwargs))
+        with address.connecting(pool):
+            return hooked(await take(*args, **kwargs))
 
     pool.getconn = getconn_async if inspect.iscoroutinefunction(take) else getconn
 

@@ -16,6 +16,7 @@ from ._actions.sqlalchemy_messages import (
     record_async,
 )
 from ._context.scope import current_scope
+from ._databases.address import address_of
 from ._databases.batches import batch, note_partial_batch
 from ._databases.connection import State, link_of
 from ._databases.drivers import hook
@@ -70,7 +71,7 @@ def install[T: Engine | AsyncEngine](engine: T) -> T:
         dialect.do_commit = _observed(dialect.do_commit, commits=True)
         dialect.do_rollback = _observed(dialect.do_rollback, commits=False)
         watch_sessions(dialect)
-    add_gate(target.pool)
+    add_gate(target.pool, address_of(target.url.host, target.url.port))
     note_database(engine)
     return engine
 
@@ -126,6 +127,11 @@ def _on_error(failure: ExceptionContext) -> None:
     scope = current_scope()
     if scope.xid and failure.is_disconnect and begins_with_write(failure.statement):
         scope.has_unsent_write = True
+    connection = failure.connection
+    if not (failure.is_disconnect and failure.statement and connection) or connection.invalidated:
+        return
+    if link := link_of(connection.connection.driver_connection):
+        link.note_disconnection()
 
 
 def _as_batch(executemany: Callable[..., None]) -> Callable[..., None]:

@@ -117,6 +117,8 @@ class Scope:
     """A conflict has rolled back a local transaction, and nothing has repeated that yet."""
     has_unsent_write: bool = False
     """A write has found its connection broken, and nothing has repeated that yet."""
+    unreached: set[object] = field(default_factory=set)
+    """The addresses at which it has failed to connect or to begin, and not succeeded since."""
     is_retryable: bool = False
     """It or a service that it called has met a conflict, and it has not got past that. Unlike
     `has_conflict`, this is no reason for a rollback, so it outlasts an error handler's reads."""

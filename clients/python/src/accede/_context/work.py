@@ -162,6 +162,11 @@ def check_conflict(scope: Scope) -> None:
             "a write found its connection broken, and its error was caught without repeating it; "
             "let the error through, or repeat the write"
         )
+    if scope.unreached and not scope.rollback_reason:
+        scope.rollback_reason = (
+            "a database could not be reached, and the error was caught without repeating the "
+            "work; let the error through, or do optional work in accede.local"
+        )
 
 
 def refuse_abandoned_work(scope: Scope) -> None:

@@ -14,6 +14,7 @@ from .._context.scope import OUTSIDE, Scope, attempts, current_scope, inherited_
 from .._context.unmarked import is_serving, warn_of_write
 from .._context.waiting import in_thread, running_task
 from .._context.work import Attempt
+from .address import Address
 from .errors import is_conflict, is_definite, is_outage, is_refused_write
 from .history import History
 from .sql_text import begins_with_write, is_one_select, may_write, only_reads
@@ -98,6 +99,10 @@ class Link:
         """Grows as the statements of a batch commit, if the driver commits them one by one."""
         self.is_direct = self.parameter("accede.proxy") != "on"
         """It reaches the database itself."""
+        self.address: Address | None = None
+        """Only an engine, a pool or Django gives it one."""
+        self._is_beginning = True
+        """Nothing has succeeded since its last local transaction, and it is not ending one."""
         self.has_own_default = False
         """Its login says `required` or `local`, which then decides about code without a context."""
         self.is_in_test_case: Callable[[], bool] = lambda: False
@@ -174,6 +179,15 @@ class Link:
         """Takes PostgreSQL's startup options or parameters, or MySQL's user name."""
         self.has_own_default = bool(_OWN_DEFAULT.search(str(options)))
 
+    def note_address(self, address: Address) -> None:
+        self.address, address.is_direct = address, self.is_direct
+
+    def note_disconnection(self) -> None:
+        """A local transaction that cannot begin counts like a failure to connect."""
+        is_reset = self.local is not None and self.is_pool_reset(self.local.statement)
+        if self.address and self._is_beginning and not is_reset:
+            self.address.note_failure()
+
     def setting(self, scope: Scope) -> str:
         # Without a proxy, the capture refuses writes under `local`, even those of tests and seeds.
         if self.is_direct and (scope.is_implied or scope is OUTSIDE):
@@ -237,6 +251,7 @@ class Link:
     def start_ending(self, commits: bool, statement: object = None) -> None:
         """`statement` matters if it may be a rollback to a savepoint."""
         self._notice_unseen_end()
+        self._is_beginning = False
         # Unlike the proxy, the database takes a SET back with a rollback, which may restore an XID.
         if self.is_direct and self._has_told_xid:
             self.told = None
@@ -248,9 +263,14 @@ class Link:
     def stop(self, error: BaseException | None) -> None:
         if error is not None and is_refused_write(error):
             self._note_refused_write()
+        state = self.state()
+        if isinstance(error, Exception) and (is_outage(error) or self.is_closed()):
+            self.note_disconnection()
+        else:
+            self._is_beginning = state is State.IDLE
         if not (local := self.local):
             return
-        state, local.has_just_failed = self.state(), error is not None
+        local.has_just_failed = error is not None
         local.notice_commit()
         if error is not None:
             local.note_error(error)
@@ -338,6 +358,7 @@ class LocalTransaction(LocalWork):
     def note_success(self) -> None:
         if self.joining is not None:
             self.joined = self.joining
+            current_scope().unreached.discard(self._link.address)
         if self.is_sent and self.statement:
             self.history.add(self.statement)
 

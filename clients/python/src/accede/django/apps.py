@@ -2,7 +2,7 @@
 
 import functools
 from collections.abc import Callable
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from typing import Any
 
 from django.apps import AppConfig
@@ -17,6 +17,7 @@ from django.db.transaction import Atomic
 from .._actions.handlers import handler_contexts
 from .._actions.remote_work import enclosing_write_checks
 from .._coordinator.late_work import wait_for_decision
+from .._databases.address import Address, address_of
 from .._databases.after_commit import running_postponed
 from .._databases.drivers import hook
 from .._databases.errors import mysql_package
@@ -45,7 +46,7 @@ class AccedeConfig(AppConfig):
         defer_on_commit()
         notice_silent_rollbacks()
         _watch_commits()
-        _delay_late_connections()
+        _watch_connecting()
         mark_own_work()
         # Django raises this if neither driver for PostgreSQL is installed.
         with suppress(ImproperlyConfigured):
@@ -84,18 +85,27 @@ def _watch_commits() -> None:
 
 
 @functools.cache
-def _delay_late_connections() -> None:
-    """Each thread opens a connection, so waiting threads could use up those of the server."""
+def _watch_connecting() -> None:
     wrapper_class: Any = BaseDatabaseWrapper
     connect = wrapper_class.connect
 
     @functools.wraps(connect)
     def connect_after_decision(connection: BaseDatabaseWrapper) -> None:
+        # Each thread opens a connection, so waiting threads could use up those of the server.
         if not is_outside(connection.alias):
             wait_for_decision()
-        connect(connection)
+        address = _address(connection)
+        is_watched = joins(connection) or (may_join(connection) and address.is_direct is False)
+        pool = getattr(connection, "pool", None) if is_watched else None
+        with address.connecting(pool) if is_watched else nullcontext():
+            connect(connection)
 
     wrapper_class.connect = connect_after_decision
+
+
+def _address(connection: BaseDatabaseWrapper) -> Address:
+    database = connection.settings_dict
+    return address_of(database.get("HOST"), database.get("PORT"), connection.alias)
 
 
 @functools.cache
@@ -120,7 +130,7 @@ def _hook(connection: BaseDatabaseWrapper, **signal: object) -> None:
     watch_atomic(connection)
     if not joins(connection):
         if may_join(connection) and hook_and_ask(connection.connection):
-            hook(connection.connection).is_in_test_case = check_for_test_case(connection)
+            _hook_driver(connection)
         else:
             refuse_writes(connection)
         return
@@ -130,11 +140,17 @@ def _hook(connection: BaseDatabaseWrapper, **signal: object) -> None:
             f"the driver of the database {connection.alias!r} cannot be hooked; use "
             "django.db.backends.mysql, with mysqlclient or PyMySQL"
         )
-    hook(connection.connection).is_in_test_case = check_for_test_case(connection)
+    _hook_driver(connection)
     if "_commit" not in vars(connection):
         wrapper: Any = connection
         wrapper._commit = _observed(wrapper, wrapper._commit, commits=True)
         wrapper._rollback = _observed(wrapper, wrapper._rollback, commits=False)
+
+
+def _hook_driver(connection: BaseDatabaseWrapper) -> None:
+    link = hook(connection.connection)
+    link.is_in_test_case = check_for_test_case(connection)
+    link.note_address(_address(connection))
 
 
 def _observed(wrapper: Any, end: Callable[[], None], commits: bool) -> Callable[[], None]:

@@ -116,6 +116,8 @@ class MySqlLink(Link):
             else:
                 note_connection()
             self._has_asked = True
+            if self.address:
+                self.note_address(self.address)
         return not self.is_direct
 
     async def run(self, effects: list[Effect], call: Callable[[], Any], text: object = None) -> Any:
@@ -132,7 +134,9 @@ class MySqlLink(Link):
             with self.stopping():
                 await self._refuse_rest(effects)
                 if _CONTROL.issuperset(effects):
+                    is_beginning = self._is_beginning and _ENDINGS.isdisjoint(effects)
                     self.start_ending(Effect.COMMIT in effects and self._has_changed_rows, text)
+                    self._is_beginning = is_beginning
                 else:
                     await self._start_statement(effects, text)
                 return await self._followed(effects, call)

@@ -6,12 +6,14 @@ from sqlalchemy.util import await_only
 
 from ..._context.waiting import running_loop
 from ..._coordinator.late_work import must_wait
+from ..address import Address
+from ..connection import link_of
 from .gate import PoolGate
 
 _KEY = "accede_checkout"
 
 
-def add_gate(pool: Any) -> Any:
+def add_gate(pool: Any, address: Address) -> Any:
     """Returns the pool. Events would not do, because none comes before the pool's own wait."""
     if hasattr(pool, "_accede_gate"):
         return pool
@@ -22,8 +24,10 @@ def add_gate(pool: Any) -> Any:
 
     def connect() -> Any:
         checkout = await_only(gate.enter_async()) if pool._is_asyncio else gate.enter()
-        with gate.taking(checkout):
+        with gate.taking(checkout), address.connecting():
             connection = take()
+        if link := link_of(connection.driver_connection):
+            link.note_address(address)
         connection.record_info[_KEY] = checkout
         if must_wait() and (pool._is_asyncio or not running_loop()):
             connection.close()
@@ -39,5 +43,5 @@ def add_gate(pool: Any) -> Any:
 
     pool.connect, pool._do_return_conn = connect, return_connection
     # `Engine.dispose` replaces the pool.
-    pool.recreate = lambda: add_gate(recreate())
+    pool.recreate = lambda: add_gate(recreate(), address)
     return pool
