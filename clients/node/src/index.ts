@@ -1,4 +1,5 @@
 import "./calls/plain-calls.js";
+import "./calls/status.js";
 import "./context/web-locks.js";
 
 export { type Action, Actions, type ActionsOptions } from "./actions.js";

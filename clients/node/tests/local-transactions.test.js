@@ -7,15 +7,25 @@ import { connect, createServer } from "node:net";
 import { test } from "node:test";
 import { setImmediate as nextTurn } from "node:timers/promises";
 
-import { afterCommit, instrumentTypeOrm, job, local, transaction } from "accede";
+import { afterCommit, instrumentPg, instrumentTypeOrm, job, local, transaction } from "accede";
+import pg from "pg";
 import Cursor from "pg-cursor";
 import { DataSource } from "typeorm";
 
 import { LIBRARIES, newPostgres } from "./libraries.js";
 import * as mysql from "./mysql.js";
-import { CONNECTION_FAILED, connectionString, gate, locally, newPool, saying } from "./support.js";
+import {
+  CONNECTION_FAILED,
+  connectionString,
+  eventually,
+  gate,
+  locally,
+  newPool,
+  saying,
+} from "./support.js";
 
 const POOLER = process.env.ACCEDE_TEST_POOLER_URL;
+const UNREACHED = { name: "RolledBackError", detail: /could not be reached/ };
 const addCustomer = () => `INSERT INTO customer (email) VALUES ('${randomUUID()}')`;
 const addBuyer = () => mysql.insert(randomUUID());
 const write = () => afterCommit(() => {});
@@ -23,7 +33,10 @@ const refusal = new Error("changed my mind");
 const refuse = () => Promise.reject(refusal);
 const swallow = (error) => assert.equal(error, refusal);
 
-/** Stands before the proxy. After `cutAt(pattern)`, it dies at the next such text of a client. */
+/**
+ * Stands before the proxy. After `cutAt(pattern)`, a connection breaks at the next such text of a
+ * client. During the work of `whileDown`, it refuses new connections.
+ */
 async function fragile(t, target) {
   const url = new URL(target);
   const { port, hostname } = url;
@@ -44,7 +57,15 @@ async function fragile(t, target) {
   await once(server.listen(0, "127.0.0.1"), "listening");
   t.after(() => void server.close());
   url.port = server.address().port;
-  return { url: url.href, cutAt: (given) => (pattern = given) };
+  const whileDown = async (work) => {
+    server.close();
+    try {
+      await work();
+    } finally {
+      await once(server.listen(Number(url.port), "127.0.0.1"), "listening");
+    }
+  };
+  return { url: url.href, cutAt: (given) => (pattern = given), whileDown };
 }
 
 for (const [database, libraries, insert] of [
@@ -94,6 +115,20 @@ for (const [database, libraries, insert] of [
       await around(job, insert(), { key: randomUUID(), request: null, database: false });
       await around(job, "SELECT 1");
       await around(local, insert());
+    });
+
+    test(`${name}, ${database}: a sibling task's older write does not forbid a commit`, async (t) => {
+      const { run, begin } = await open(t, 2);
+      const hasWritten = gate();
+      await job(() => {
+        const committed = hasWritten.then(() => transaction("test", write));
+        const sibling = begin(async (tx) => {
+          await run(insert(), tx);
+          setImmediate(hasWritten.open);
+          await committed;
+        });
+        return Promise.all([committed, sibling]);
+      });
     });
   }
 }
@@ -162,8 +197,51 @@ for (const [name, open, target, insert] of [
     await caught(/accede\.xid = '\w{16}'/, save, save);
     await assert.rejects(caught(/4711/, () => run("SELECT take(4711)")), CONNECTION_FAILED);
     await caught(/4711/, () => run("SELECT abs(4711) FROM (SELECT 1) AS one"));
+    const beginNothing = () => begin(() => {});
+    await assert.rejects(caught(/begin|start transaction/i, beginNothing), UNREACHED);
+    await caught(/begin|start transaction/i, beginNothing, save);
   });
 }
+
+for (const [name, open, target] of [
+  ...["pg", "Knex", "Sequelize", "Prisma", "postgres.js 3", "postgres.js 4"].map((name) => [
+    name,
+    LIBRARIES[name],
+    connectionString,
+  ]),
+  ["mysql2", mysql.LIBRARIES.mysql2, mysql.PROXY],
+  ["mariadb", mysql.LIBRARIES["Sequelize on mariadb"], mysql.PROXY],
+]) {
+  test(`${name}: a failure to connect forbids the commit until that address answers`, async (t) => {
+    const { url, whileDown } = await fragile(t, target);
+    const [{ run, begin }, elsewhere] = [await open(t, 1, url), await open(t, 1, target)];
+    const caught = (fail, goOn) =>
+      transaction("test", async () => {
+        await whileDown(() => assert.rejects(async () => await fail()));
+        await goOn("SELECT 1");
+      });
+    const beginNothing = () => begin(() => {});
+    await assert.rejects(caught(() => run("SELECT 1"), elsewhere.run), UNREACHED);
+    await assert.rejects(caught(beginNothing, elsewhere.run), UNREACHED);
+    // postgres.js 4 repeats its last error until it tries to connect again.
+    await caught(beginNothing, (text) => eventually(async () => await run(text)));
+  });
+}
+
+test("a client's failure to connect counts, unless its address is that of a database", async (t) => {
+  const caught = (whileDown, url, goOn) =>
+    transaction("test", async () => {
+      await whileDown(() => assert.rejects(instrumentPg(new pg.Client(url)).connect()));
+      await goOn?.();
+    });
+  const proxy = await fragile(t, connectionString);
+  await assert.rejects(caught(proxy.whileDown, proxy.url), UNREACHED);
+  await caught(proxy.whileDown, proxy.url, () => onPg(t, 1, proxy.url).run("SELECT 1"));
+
+  const database = await fragile(t, process.env.ACCEDE_TEST_DIRECT_URL);
+  await local(() => onPg(t, 1, database.url).run("SELECT 1"));
+  await caught(database.whileDown, database.url);
+});
 
 for (const name of ["pg", "Knex", "Sequelize", "Prisma", "postgres.js 3", "postgres.js 4"]) {
   test(`${name}: a pooler in front of the proxy is refused`, async (t) => {

@@ -37,7 +37,7 @@ for (const [name, start] of Object.entries(SERVERS)) {
     for (const post of Object.values(CLIENTS)) {
       await assert.rejects(
         transaction("test", () => post(`${url}/take?token=secret`)),
-        { detail: /^POST http:\/\/[\d.:]+\/take was sent without the XID.* inside local/ },
+        { detail: /^POST http:\/\/[\d.]+:\d+\/take was sent without the XID.* inside local/ },
       );
     }
   });

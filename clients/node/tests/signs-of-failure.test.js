@@ -1,6 +1,8 @@
 // Error statuses inside a transaction and handled exceptions, in each framework.
 
 import assert from "node:assert/strict";
+import { once } from "node:events";
+import { connect, createServer } from "node:http2";
 import { test } from "node:test";
 
 import { Controller, Module, Post } from "@nestjs/common";
@@ -54,6 +56,29 @@ for (const [name, start] of Object.entries(FRAMEWORKS)) {
     for (const handle of [withoutWrite, before, beside]) assert.equal(await endOf(handle), "committed");
   });
 }
+
+test("a response gets no accessor of its own, which would slow down every request", async (t) => {
+  const url = await serveJoined(t, (_, response) => {
+    response.statusCode = 201;
+    response.end(typeof Object.getOwnPropertyDescriptor(response, "statusCode")?.set);
+  });
+  const response = await fetch(url);
+  assert.deepEqual([response.status, await response.text()], [201, "undefined"]);
+});
+
+test("HTTP/2: an error status counts only if a transaction sets it", async (t) => {
+  const ends = [];
+  const server = createServer(async (_, response) => {
+    for (const work of [() => (response.statusCode = 404), () => response.write("sent")])
+      ends.push(await transaction("test", () => write().then(work)).then(() => "committed", String));
+    response.end();
+  });
+  await once(server.listen(0, "127.0.0.1"), "listening");
+  const client = connect(`http://127.0.0.1:${server.address().port}`);
+  t.after(() => (client.destroy(), void server.close()));
+  await once(client.request().resume(), "end");
+  assert.match(ends.join(), /^RolledBackError.* error status 404.*,committed$/);
+});
 
 test("a returned Response counts, unless another service has sent it", async (t) => {
   const returning = (make) => transaction("test", () => write().then(make));

@@ -23,7 +23,6 @@ import {
   newLostRequest,
   newOrdinaryRequest,
 } from "./incoming.js";
-import { watchStatus } from "./status.js";
 
 // In the global registry, so that a second copy of this package sees them too.
 const ARRIVALS = Symbol.for("accede.arrivals");
@@ -128,7 +127,6 @@ function hookServer(message: unknown): void {
 
 function arrive(request: IncomingMessage, response: ServerResponse, handle: () => unknown): unknown {
   processState.noteServing();
-  watchStatus(response);
   if (isFromTransaction(request.headers)) {
     // Also without any middleware: the caller's rollback would not undo a write.
     suspect(request, response);

@@ -17,7 +17,6 @@ import { JoinedRequest } from "./joined-request.js";
 import { watchNestFilters } from "./nest.js";
 import { nameOfRequest } from "./outgoing.js";
 import { checkProof, type ProofRefusal } from "./proof-check.js";
-import { watchStatus } from "./status.js";
 
 // In the global registry, so that a second copy of this package finds it too.
 // That copy may be an older one, so the key and the field `held` keep their names.
@@ -57,11 +56,10 @@ export function middleware(options: MiddlewareOptions = {}): Middleware {
       refuse(response, 400, messageOf(error));
       return;
     }
-    // This and `suspect` are also here, because the arrival of a request of HTTP/2 is not seen.
-    watchStatus(response);
     if (isLost(context)) context = lostContextOf(response);
     if (isOrdinary(context)) context = ordinaryContextOf(request, response);
     else if (isOutside(context)) {
+      // Also here, because the arrival of a request of HTTP/2 is not seen.
       if (isFromTransaction(request.headers)) suspect(request, response);
     } else if (!response[BUFFERED]) {
       const joined = new JoinedRequest(context, nameOfRequest(request.method, url), !isSafe);

@@ -50,7 +50,9 @@ listen("undici:request:headers", (event: { request: object; response: UndiciResp
 listen("http.client.request.created", ({ request }: { request: ClientRequest }) => {
   // Headers that were given as an array, or that have `expect`, are already fixed.
   if (!isWatched() || request.headersSent) return;
-  const name = nameOfRequest(request.method, `${request.protocol}//${request.host}${request.path}`);
+  // Only the header has the port.
+  const host = String(request.getHeader("host") ?? request.host);
+  const name = nameOfRequest(request.method, `${request.protocol}//${host}${request.path}`);
   const sent: HeaderReader = (header) => request.getHeader(header);
   if (lacksMark(sent)) request.setHeader(CONTEXT_HEADER, "none");
   watchers.set(request, watcherOf(name, sent));

@@ -43,6 +43,8 @@ export class Scope {
   enclosingWork: PendingWork | undefined;
   /** Describes a conflict or an unsent write after which nothing has committed or was repeated. */
   conflict: string | undefined;
+  /** Likewise for each pool or connection that has failed to reach the proxy. */
+  readonly outages: Map<object, string> = new Map();
   /**
    * Whether it or a service that it called has met a conflict, and it has not got past that. Unlike
    * {@link conflict}, this is no reason for a rollback, so it outlasts an error handler's reads.
@@ -133,7 +135,8 @@ export class Scope {
 
   /** For its successful end. The proxy lets a conflict pass, because it expects a retry. */
   checkConflict(): void {
-    if (this.conflict !== undefined) this.markRollbackOnly(this.conflict);
+    const reason = this.conflict ?? this.outages.values().next().value;
+    if (reason !== undefined) this.markRollbackOnly(reason);
   }
 
   markRollbackOnly(reason: string): void {

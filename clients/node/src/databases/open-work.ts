@@ -42,7 +42,6 @@ interface Savepoint {
 
 /** One local transaction, as far as its statements and their results show. */
 export class OpenWork {
-  readonly beganAt: number = performance.now();
   /** Whether it has certainly written. */
   hasWritten = false;
   /** Also true after a call of a function. */
@@ -64,13 +63,17 @@ export class OpenWork {
   }
 
   /**
-   * Whether it has written, can still commit, and is the running task's rather than a sibling's.
-   * Without a library's callback around the task, the only sign is that a result has just woken it.
+   * Whether it is the running task's rather than a sibling's. Without a library's callback around
+   * the task, the only sign is that a result has just woken it, after a possible write.
    */
-  get takesHooks(): boolean {
+  get enclosesTask(): boolean {
     const { block } = this.opener;
-    const isOwn = block ? registry.blocks.getStore()?.includes(block) : this.#isJustAnswered;
-    return isOwn === true && this.hasWritten && !this.#hasFailed;
+    return block ? registry.blocks.getStore()?.includes(block) === true : this.#isJustAnswered;
+  }
+
+  /** Whether it is the running task's, has written, and can still commit. */
+  get takesHooks(): boolean {
+    return this.enclosesTask && this.hasWritten && !this.#hasFailed;
   }
 
   addHook(hook: LocalHook): void {
@@ -86,7 +89,7 @@ export class OpenWork {
     this.mayHaveWritten ||= mayWrite(text);
     this.hasWritten ||= WRITE_TAG.test(command) || nameOfWrite(text) !== undefined;
     this.#followSavepoints(text);
-    if (!this.hasWritten || this.opener.block) return;
+    if (!(this.hasWritten || this.mayHaveWritten) || this.opener.block) return;
     this.#isJustAnswered = true;
     // After all promises that this result settles.
     queueMicrotask(() => {

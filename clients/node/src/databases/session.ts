@@ -22,7 +22,8 @@ import type { Attempt, Scope } from "../context/scope.js";
 import { isBroken, noteBrokenStatement, noteBrokenWrite } from "./broken-connection.js";
 import { LateCommands } from "./late-commands.js";
 import { currentSender, OpenWork, type Sender } from "./open-work.js";
-import { kindOf, nameOfWrite } from "./sql-text.js";
+import { endOutages, noteAddress, noteDirect, noteOutage } from "./outages.js";
+import { beginsTransaction, kindOf, nameOfWrite } from "./sql-text.js";
 
 /** Stands for `local` at the proxy, and for no setting at the database itself. */
 export const IMPLIED = "implied";
@@ -78,6 +79,7 @@ export abstract class Session implements OpenTransaction {
   protected abstract readonly hasOwnDefault: boolean;
   /** Whether it is known to go to the database itself. */
   protected abstract readonly isDirect: boolean;
+  protected abstract readonly address: string;
   /** The scope that opened the connection, unless a hooked pool did. */
   readonly #opener: WeakRef<Scope> | undefined;
   /** Undefined if unknown, as after a failed SET, which may or may not have arrived. */
@@ -364,7 +366,13 @@ export abstract class Session implements OpenTransaction {
     if (error && !this.isDirect && (this.#isClosed || isBroken(error))) {
       this.#noteBreak(messageOf(error));
       if (scope) noteBrokenStatement(scope, text, !isRefused, messageOf(error));
+      if (scope && beginsTransaction(text)) {
+        noteAddress(this, this.address);
+        noteOutage(this, error, scope);
+      }
     }
+    if (this.isDirect) noteDirect(this.address);
+    if (scope && !error) endOutages(scope, this.address, text);
     const kind = this.#openWork && kindOf(text);
     const isOver = kind === "commit" || kind === "rollback" || this.#isClosed || !this.isKnownOpen;
     // On MySQL, a BEGIN commits the open transaction.

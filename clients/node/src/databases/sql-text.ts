@@ -11,6 +11,7 @@ const CONTROLS: [Kind, RegExp][] = [
   ["rollback", new RegExp(`^rollback${CHAIN}`, "i")],
   ["rollback to", /^rollback(\s+work)?\s+to\s+(savepoint\s+)?(`[^`]+`|"[^"]+"|[\w$]+)/i],
 ];
+const BEGINNING = /^(begin|(start|set)\s+transaction)\b/i;
 const WRITE = /^(insert|replace|update|delete|call|load)\b/i;
 const WRITING_WORD = /\b(insert|update|delete|merge|truncate)\b/i;
 const WRITE_AND_TABLE =
@@ -153,4 +154,9 @@ function endOfNestedComment(text: string, start: number): number {
     if (depth === 0) return start + mark.index + 2;
   }
   return text.length;
+}
+
+/** On MySQL, the isolation level precedes the BEGIN. */
+export function beginsTransaction(text: string): boolean {
+  return BEGINNING.test(text.replace(LEADING, ""));
 }

@@ -2,7 +2,7 @@
 
 import { type Context, isOrdinary, isOutside } from "../context/current.js";
 import type { Scope } from "../context/scope.js";
-import { openWorkOf } from "../databases/open-work.js";
+import { type OpenWork, openWorkOf } from "../databases/open-work.js";
 
 /** Returns the reason for a rollback if the function has set or returned an error response. */
 export function checkResponse(scope: Scope, result: unknown): string | undefined {
@@ -22,14 +22,19 @@ function errorStatusOf(result: unknown): number | undefined {
 }
 
 /**
- * Resolves to the reason for a rollback if the request or job had begun a local transaction before
- * `startedAt` whose writes could still be lost. Inside `local`, that is taken to be deliberate.
+ * The local transactions of a request or job that enclose the running task. Inside `local`, that is
+ * taken to be deliberate. Call this before the first `await`, which may hide whose they are.
  */
-export async function checkOlderWork(context: Context, startedAt: number): Promise<string | undefined> {
-  if (!isOrdinary(context) && !(isOutside(context) && context.place === "implied")) return undefined;
-  for (const work of openWorkOf(context)) {
-    const isOlder = work.opener.context === context && work.beganAt < startedAt;
-    if (!isOlder || !(await work.askHasWritten())) continue;
+export function olderWorkOf(context: Context): OpenWork[] {
+  if (!isOrdinary(context) && !(isOutside(context) && context.place === "implied")) return [];
+  return openWorkOf(context).filter((work) => work.opener.context === context && work.enclosesTask);
+}
+
+/** Resolves to the reason for a rollback if the writes of one of those could still be lost. */
+export async function checkOlderWork(older: readonly OpenWork[]): Promise<string | undefined> {
+  for (const work of older) {
+    const isOpen = openWorkOf(work.opener.context).includes(work);
+    if (!isOpen || !(await work.askHasWritten())) continue;
     return (
       "a local transaction that began before it has written and is still open, so it could fail " +
       "after this commit; begin the global transaction first, give it an idempotency key, or " +

@@ -25,7 +25,8 @@ import {
 } from "../coordinator/client.js";
 import { newScope } from "../coordinator/new-scope.js";
 import { fetchKey, hasKey } from "../coordinator/proofs.js";
-import { checkOlderWork, checkResponse } from "./commit-checks.js";
+import type { OpenWork } from "../databases/open-work.js";
+import { checkOlderWork, checkResponse, olderWorkOf } from "./commit-checks.js";
 import { Key, type KeyOptions } from "./key.js";
 import { admitLateBegin } from "./late-begin.js";
 import { runHooks, runHooksLater } from "./outcome-hooks.js";
@@ -49,6 +50,15 @@ export interface TransactionOptions extends KeyOptions {
   retries?: number;
   /** Rolls back at once, unless the work has already finished. */
   signal?: AbortSignal;
+}
+
+/** What decides how a transaction ends, besides its work. */
+interface Terms {
+  readonly undoWaitMs: number;
+  readonly signal?: AbortSignal;
+  readonly key?: Key;
+  /** The local transactions that enclosed its start. */
+  readonly older: readonly OpenWork[];
 }
 
 export async function runTransaction<T>(
@@ -84,6 +94,7 @@ export async function runTransaction<T>(
     unlessAborted(signal, () => awaitIn(context, () => body(scope.xid)));
 
   const [outer, context] = [currentScope(), currentContext()];
+  const older = olderWorkOf(context);
   if (outer?.isLate) await admitLateBegin(`transaction "${name}"`, signal);
   else if (outer) return await runJoined(outer, name, () => run(outer, context), key);
 
@@ -98,7 +109,7 @@ export async function runTransaction<T>(
       scope.onEnd(() => context.transactions--);
     }
     try {
-      return await runAndDecide(calls, scope, run, { undoWaitMs, signal, key });
+      return await runAndDecide(calls, scope, run, { undoWaitMs, signal, key, older });
     } catch (error) {
       if (retried === retries || !mayRepeat(scope, error, startedAt)) throw error;
       const longest = Math.min(FIRST_PAUSE_MS * 2 ** retried, LONGEST_PAUSE_MS);
@@ -111,12 +122,13 @@ async function runAndDecide<T>(
   calls: Calls,
   scope: Scope,
   run: (scope: Scope) => Promise<T>,
-  { undoWaitMs, signal, key }: { undoWaitMs: number; signal?: AbortSignal; key?: Key },
+  terms: Terms,
 ): Promise<T> {
+  const { undoWaitMs, signal, key } = terms;
   scope.hooks = [];
   scope.calls = calls;
   try {
-    const result = await runToEnd(scope, run, key).catch(async (error: unknown) => {
+    const result = await runToEnd(scope, run, terms).catch(async (error: unknown) => {
       scope.work.close();
       scope.markRollbackOnly(messageOf(error));
       const isOwn = error instanceof RolledBackError && error.xid === scope.xid;
@@ -180,14 +192,18 @@ function runJoined<T>(outer: Scope, name: string, run: () => Promise<T>, key?: K
 }
 
 /** Runs the work, finishes the scope, and throws unless the transaction may commit. */
-async function runToEnd<T>(scope: Scope, run: (scope: Scope) => Promise<T>, key?: Key): Promise<T> {
+async function runToEnd<T>(
+  scope: Scope,
+  run: (scope: Scope) => Promise<T>,
+  { key, older }: Terms,
+): Promise<T> {
   const result = await run(scope);
   confineReturnedStream(scope, result);
   const pending = await scope.work.closeAndCheck();
   if (pending === undefined) scope.checkConflict();
   let objection = pending ?? checkResponse(scope, result);
-  // With a key, a repeat of the request completes the work. This runs in the caller's context.
-  if (scope.hasWritten && !key) objection ??= await checkOlderWork(currentContext(), scope.beganAt);
+  // With a key, a repeat of the request completes the work.
+  if (scope.hasWritten && !key) objection ??= await checkOlderWork(older);
   if (key && (scope.rollbackReason ?? objection) === undefined) {
     // In a scope of its own, because the work's takes no more writes.
     const storing = newScope(scope.xid, "transaction", scope.deadline);

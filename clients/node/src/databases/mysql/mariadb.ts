@@ -4,6 +4,7 @@ import { EventEmitter } from "node:events";
 
 import { once, wrap } from "../../context/hook.js";
 import { noteBeginning } from "../local-transaction.js";
+import { addressOf } from "../outages.js";
 import { acquireHooked, type Gate, gateOf, noteReturn } from "../pools/acquire.js";
 import type { Check } from "./bypass.js";
 import { type Command, MysqlSession, PLAIN_ROWS } from "./session.js";
@@ -55,7 +56,7 @@ export function withMariaDbPoolSize<T>(create: () => T): [T, unknown] {
 export function hookMariaDbPool(pool: Pool, size: unknown): Gate {
   const gate = gateOf(pool, "mariadb's pool", size);
   once(pool, () => {
-    wrap(pool, "getConnection", (_, __, get) => acquireHooked(gate, get, hookLoan));
+    wrap(pool, "getConnection", (_, __, get) => acquireHooked(pool, gate, get, hookLoan));
     // The pool's own methods do not show their connection.
     for (const name of [...STATEMENTS, "importFile"]) {
       wrap(pool, name, async (_, args) => {
@@ -85,7 +86,8 @@ export function hookMariaDb(connection: Connection): void {
   once(connection, () => {
     const query = connection.query.bind(connection);
     const session =
-      sessions.get(connection.info) ?? new MysqlSession((sql) => query({ ...PLAIN_ROWS, sql }));
+      sessions.get(connection.info) ??
+      new MysqlSession((sql) => query({ ...PLAIN_ROWS, sql }), addressOf(connection));
     sessions.set(connection.info, session);
     noteBeginning(connection, session);
     const hook = (name: string, describe: (...args: unknown[]) => Partial<Command>): void => {

@@ -3,6 +3,7 @@
 import { bound, boundToCaller, currentContext } from "../../context/current.js";
 import { once, wrap } from "../../context/hook.js";
 import { noteBeginning } from "../local-transaction.js";
+import { addressOf } from "../outages.js";
 import { noteReturn } from "../pools/acquire.js";
 import type { Check } from "./bypass.js";
 import { type Answer, type Command, MysqlSession, PLAIN_ROWS } from "./session.js";
@@ -64,7 +65,7 @@ export function hookMysql2(connection: Connection): void {
   }
   once(connection, () => {
     const line = new Line(connection);
-    const session = new MysqlSession((sql) => line.run(sql), connection.config.user);
+    const session = new MysqlSession((sql) => line.run(sql), addressOf(connection), connection.config.user);
     sessions.set(connection, session);
     noteBeginning(connection, session);
     wrap(connection, "addCommand", (_, [queued]) => {

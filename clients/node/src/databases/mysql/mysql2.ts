@@ -64,10 +64,10 @@ function gateOfNode(pool: CorePool): Gate {
 }
 
 /** `pool.query` and `pool.execute` also get their connection in this way. */
-function hookPool(pool: CorePool, gate: Gate): void {
+function hookPool(pool: CorePool, gate: Gate, source: object = pool): void {
   once(pool, () => {
     wrap(pool, "getConnection", (_, [callback], getConnection) => {
-      acquireByCallback(gate, getConnection, callback, hookMysql2);
+      acquireByCallback(source, gate, getConnection, callback, hookMysql2);
     });
     wrap(pool, "releaseConnection", (_, args, release) => {
       noteRelease(args[0] as Connection);
@@ -81,7 +81,8 @@ function hookCluster(cluster: Cluster): void {
   once(cluster, () => {
     wrap(cluster, "_getConnection", (_, args, getConnection) => {
       const { pool } = args[0] as { pool: CorePool };
-      hookPool(pool, gateOfNode(pool));
+      // The cluster may replace a node that has failed with another one.
+      hookPool(pool, gateOfNode(pool), cluster);
       return getConnection(...args);
     });
   });

@@ -57,6 +57,7 @@ export interface Command {
 export class MysqlSession extends Session {
   protected readonly run: (sql: string) => Promise<unknown>;
   protected readonly hasOwnDefault: boolean;
+  protected readonly address: string;
   #autocommits = true;
   /** The scopes that have changed rows in the open local transaction. Other work is `undefined`. */
   readonly #writers = new Set<Scope | undefined>();
@@ -68,9 +69,10 @@ export class MysqlSession extends Session {
   /** Whether the open local transaction has recorded a message outside a global transaction. */
   #isHandler = false;
 
-  constructor(run: (sql: string) => Promise<unknown>, user?: string) {
+  constructor(run: (sql: string) => Promise<unknown>, address: string, user?: string) {
     super("");
     this.run = run;
+    this.address = address;
     this.hasOwnDefault = user?.endsWith("~local") ?? false;
   }
 

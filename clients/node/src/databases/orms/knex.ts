@@ -33,8 +33,9 @@ export function instrumentKnex<T extends { readonly client: Client }>(knex: T): 
   once(client, () => {
     if (isPostgres) watchLogins(client.driver);
     markBlocks((knex as unknown as { context: { transaction: unknown } }).context, "transaction");
+    const hook = isPostgres ? hookClient : hookMysql2;
     wrap(client, "acquireConnection", (_, args, acquire) =>
-      acquireHooked(gateOfKnex(client), () => acquire(...args), isPostgres ? hookClient : hookMysql2),
+      acquireHooked(client, gateOfKnex(client), () => acquire(...args), hook),
     );
     // A release can make the pool open a connection too.
     wrap(client, "releaseConnection", (_, args, release) => {

@@ -51,7 +51,8 @@ export function instrumentSequelize<T extends Sequelize>(sequelize: T): T {
       // A replica has no proxy, and MySQL itself rejects the setting.
       const isReplica = dialect !== "postgres" && isRead;
       const gate = isReplica ? undefined : hookPool(manager, isRead);
-      return acquireHooked(gate, () => get(...args), isReplica ? undefined : hook);
+      const source = isRead ? undefined : manager;
+      return acquireHooked(source, gate, () => get(...args), isReplica ? undefined : hook);
     });
   });
   notePool(sequelize);

@@ -36,7 +36,7 @@ export function instrumentTypeOrm<T extends DataSource>(dataSource: T): T {
       if (isMysql) {
         const { pool, poolCluster } = driver as MysqlDriver;
         const gate = gateOfMysql2(poolCluster?._nodes?.MASTER?.pool ?? pool);
-        return acquireHooked(gate, () => obtain(...args), hookMysql2);
+        return acquireHooked(driver, gate, () => obtain(...args), hookMysql2);
       }
       // Each `initialize` creates a new pool.
       if (master) hookPoolAndClients(master as Pool);

@@ -15,6 +15,7 @@ import { decisionWait } from "../../context/decision-wait.js";
 import { warnOnce } from "../../context/errors.js";
 import { CONNECTION_WAIT } from "../../context/pending-work.js";
 import { variable } from "../../coordinator/settings.js";
+import { addressOf, noteAddress, noteOutage } from "../outages.js";
 import { type Permit, PoolGate } from "./gate.js";
 
 /** A smaller pool has no connection to keep in reserve. */
@@ -84,11 +85,26 @@ export function passEarly(gate: Gate, work: () => unknown): Promise<unknown> {
   });
 }
 
-/** For a pool that returns a promise. Resolves to the result of `acquire`, hooked. */
-export function acquireHooked(gate: Gate, acquire: () => unknown, hook?: ConnectionHook): unknown {
+/**
+ * For a pool that returns a promise. Resolves to the result of `acquire`, hooked. `pool` is unset
+ * for replicas, whose outage loses no write.
+ */
+export function acquireHooked(
+  pool: object | undefined,
+  gate: Gate,
+  acquire: () => unknown,
+  hook?: ConnectionHook,
+): unknown {
   const checkOut = async (permit: Permit): Promise<object> => {
-    // Outside any context, because the pool may open and prepare a connection for another task.
-    const connection = (await runIn(undefined, acquire)) as object;
+    let connection: object;
+    try {
+      // Outside any context, because the pool may open and prepare a connection for another task.
+      connection = (await runIn(undefined, acquire)) as object;
+    } catch (error) {
+      if (pool) noteOutage(pool, error);
+      throw error;
+    }
+    if (pool) noteAddress(pool, addressOf(connection));
     loans.set(connection, permit);
     hook?.(connection as never);
     return connection;
@@ -98,6 +114,7 @@ export function acquireHooked(gate: Gate, acquire: () => unknown, hook?: Connect
 
 /** For a pool that calls back, which it does in the context of the task that frees a connection. */
 export function acquireByCallback(
+  pool: object,
   gate: Gate,
   acquire: (callback: Callback) => unknown,
   callback: unknown,
@@ -105,6 +122,8 @@ export function acquireByCallback(
 ): void {
   const end = currentWork()?.start(CONNECTION_WAIT);
   const respond: Callback = bound(currentContext(), (error, ...result) => {
+    if (error) noteOutage(pool, error);
+    else noteAddress(pool, addressOf(result[0]));
     end?.(error);
     (callback as Callback)(error, ...result);
   });

@@ -22,6 +22,7 @@ export type Peer = "proxy" | "primary" | "read-only" | "standby";
 
 /** The way to the database, which connections share if their pool does not tell them apart. */
 export interface Route {
+  readonly address: string;
   peer?: Peer;
   /** Whether a server has said that it is no standby, as after a promotion or a failover. */
   hasLedToPrimary?: boolean;

@@ -9,6 +9,7 @@ import { once, wrap } from "../../context/hook.js";
 import type { Scope } from "../../context/scope.js";
 import { noteBareConnections, notePool } from "../key-database.js";
 import { noteBeginning } from "../local-transaction.js";
+import { addressOf, noteAddress, noteOutage } from "../outages.js";
 import {
   acquireByCallback,
   acquireHooked,
@@ -97,8 +98,8 @@ function hookPool(pool: Pool, hookItsClients?: () => void): void {
     hookItsClients?.();
     // `pool.query` passes a callback.
     wrap(pool, "connect", (self, [callback], connect) => {
-      if (!callback) return acquireHooked(gateOfPg(self), connect);
-      acquireByCallback(gateOfPg(self), connect, callback);
+      if (!callback) return acquireHooked(self, gateOfPg(self), connect);
+      acquireByCallback(self, gateOfPg(self), connect, callback);
       return undefined;
     });
     wrap(pool as Pool & { _release: unknown }, "_release", (_, args, release) => {
@@ -109,7 +110,7 @@ function hookPool(pool: Pool, hookItsClients?: () => void): void {
     wrap(pool as Pool & { newClient: unknown }, "newClient", (self, args, newClient) => {
       runIn(undefined, () => newClient(...args));
       const client = (self as { _clients?: Client[] })._clients?.at(-1);
-      if (client) routeOf(client);
+      if (client) noteAddress(self, routeOf(client).address);
     });
   });
 }
@@ -123,7 +124,8 @@ const watchedClasses = new WeakSet<Client>();
 function routeOf(client: Wired): Route {
   const known = routes.get(client);
   if (known) return known;
-  const route: Route = { hasOwnDefault: setsXid(client.connectionParameters?.options) };
+  const hasOwnDefault = setsXid(client.connectionParameters?.options);
+  const route: Route = { address: addressOf(client), hasOwnDefault };
   routes.set(client, route);
   let announcedPid: number | undefined;
   let ownPid: number | undefined;
@@ -162,9 +164,19 @@ export function hookClient(target: Client): void {
     wrap(target, "connect", (client, given, connect) => {
       const scope = currentScope();
       if (scope) openers.set(client, new WeakRef(scope));
-      routeOf(client);
-      const args = boundToCaller(given);
-      return runIn(undefined, () => connect(...args));
+      noteAddress(client, routeOf(client).address);
+      const [callback] = boundToCaller(given) as [Run?];
+      const noteError = (error: unknown): void => {
+        noteOutage(client, error, scope);
+      };
+      if (callback) {
+        const respond: Run = (...result) => (noteError(result[0]), callback(...result));
+        return runIn(undefined, () => connect(respond));
+      }
+      return (runIn(undefined, connect) as Promise<unknown>).catch((error: unknown) => {
+        noteError(error);
+        throw error;
+      });
     });
     wrap(target, "query", (client, args, query) => {
       if (args[0] == null) return query(...args);

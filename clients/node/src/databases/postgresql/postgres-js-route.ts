@@ -1,3 +1,4 @@
+import { addressOf, noteAddress } from "../outages.js";
 import type { Peer, Route } from "./bypass.js";
 import type { Pool } from "./postgres-js-lease.js";
 import {
@@ -17,6 +18,7 @@ import {
  * every session that may be committing under the announced XID.
  */
 export class PoolRoute implements Route {
+  readonly address: string;
   peer?: Peer;
   hasLedToPrimary?: boolean;
   readsCanWait?: boolean;
@@ -30,6 +32,8 @@ export class PoolRoute implements Route {
   readonly #pids = new Set<number>();
 
   constructor({ parameters, options }: Pool) {
+    this.address = addressOf(options);
+    noteAddress(this, this.address);
     const login = options?.connection ?? {};
     this.hasOwnDefault = setsXid(login.options) || Boolean(login["accede.xid"]);
     for (const name of ROUTE_PARAMETERS) {

@@ -9,6 +9,7 @@ import { isBroken, noteBrokenStatement } from "../broken-connection.js";
 import { notePool } from "../key-database.js";
 import { noteBeginning } from "../local-transaction.js";
 import { markBlocks } from "../open-work.js";
+import { noteOutage } from "../outages.js";
 import { type Gate, gateOf, throughGate } from "../pools/acquire.js";
 import type { Permit } from "../pools/gate.js";
 import { currentSetting, type Session, settingStatement } from "../session.js";
@@ -58,7 +59,10 @@ export function instrumentPostgres<T extends { reserve(): unknown; unsafe: unkno
       tracked(CONNECTION_WAIT, () =>
         throughGate(gate, async (permit) =>
           hookReserved(await runIn(undefined, reserve as Pool["reserve"]), route, permit),
-        ),
+        ).catch((error: unknown) => {
+          noteOutage(route, error);
+          throw error;
+        }),
       ),
     );
     wrap(pool, "begin", (_, args, begin) => {
@@ -196,6 +200,7 @@ function runAlone(pool: Pool, leaser: Leaser, route: PoolRoute, query: Query): v
   const fail = (error: unknown): void => {
     const scope = currentScope();
     if (scope && isBroken(error)) noteBrokenStatement(scope, textOf(query), false, messageOf(error));
+    noteOutage(route, error);
     query.reject(error);
   };
   leaser(settingStatement(setting)).then(run).catch(fail);
@@ -277,6 +282,7 @@ function runTransaction(
 ): Promise<unknown> {
   const endWait = currentWork()?.start(CONNECTION_WAIT);
   let session: PostgresSession | undefined;
+  let hasBegun = false;
   let committing: PostgresSession | undefined;
   const callback = async (sql: Sql): Promise<unknown> => {
     session = sessionOn(sql, route);
@@ -285,6 +291,7 @@ function runTransaction(
     hookConnection(sql, session, route);
     // At once, or the COMMIT could overtake a statement that waits for the SET.
     await session.prepare();
+    hasBegun = true;
     endWait?.();
     const result = await runCallback(args.at(-1) as Callback, sql, session);
     route.midway.delete(session);
@@ -305,6 +312,7 @@ function runTransaction(
       return result;
     })
     .catch((error: unknown) => {
+      if (!hasBegun) noteOutage(route, error);
       if (committing) committing.reportCommit(error);
       else session?.reportRollback(error);
       endWait?.(error);

@@ -86,6 +86,10 @@ export class PostgresSession extends Session {
     }
   }
 
+  protected get address(): string {
+    return this.#route.address;
+  }
+
   protected get hasOwnDefault(): boolean {
     return this.#route.hasOwnDefault ?? false;
   }
