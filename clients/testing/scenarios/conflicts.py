@@ -63,7 +63,8 @@ def a_conflict_is_retried_whatever_a_handler_makes_of_it(world: World) -> None:
 @scenario
 def an_error_is_not_retried_if_the_called_service_has_overcome_its_conflict(world: World) -> None:
     same(_runs(world, call(world.own_url, retry(conflict_once(world)), FAIL)), 1)
-    same(_runs(world, call(world.own_url, catch(conflict_once(world)), B, FAIL)), 1)
+    conflict = conflict_once(world)
+    same(_runs(world, call(world.own_url, catch(conflict), conflict, B, FAIL)), 1)
 
 
 @scenario
@@ -86,7 +87,8 @@ def retry_repeats_a_whole_transaction_that_has_rolled_back(world: World) -> None
 @scenario
 def a_caller_may_repeat_the_call_itself(world: World) -> None:
     def calls() -> tuple[Step, Step]:
-        return call(world.own_url, catch(conflict_once(world)), _ALLOWED), call(world.own_url, B)
+        conflict = conflict_once(world)
+        return call(world.own_url, catch(conflict), _ALLOWED), call(world.own_url, conflict, B)
 
     same(_runs(world, *calls(), FAIL), 1)
     same((_runs(world, *calls()), world.entries()), (1, {"b"}))

@@ -124,8 +124,9 @@ def _take_with_conflict(world: World) -> Step:
 
 @scenario
 def a_later_write_to_another_table_does_not_repeat_a_conflict(world: World) -> None:
-    world.run(transaction(catch(_take_with_conflict(world)), A))
-    same((world.ending(), world.entries()), ("ROLLED_BACK", set()))
+    for conflict in (_take_with_conflict, conflict_once):
+        world.run(transaction(catch(conflict(world)), A))
+        same((world.ending(), world.entries()), ("ROLLED_BACK", set()))
 
 
 @scenario

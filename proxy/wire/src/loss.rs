@@ -254,7 +254,7 @@ impl Writes {
                  through the same proxy; let the error through, and give the transaction retries",
                 failed.code
             ),
-            repeat: Some(Repeat::Attempt(self.footprint.tables()?)),
+            repeat: Some(Repeat::Attempt(self.footprint.subjects()?)),
         })
     }
 

@@ -3,6 +3,7 @@
 //! A retry may find nothing left to write, so its writes cannot prove it. But it begins as the lost
 //! attempt did, while code that has ignored the conflict goes on to other tables. So any statement on
 //! the table of the attempt's first statement, or on one that the attempt wrote, counts as the repeat.
+//! If the attempt has named no table, the function or procedure that it last called takes that place.
 
 use std::hash::{DefaultHasher, Hasher as _};
 
@@ -12,9 +13,13 @@ const WRITES: [&str; 6] = ["insert", "update", "delete", "merge", "replace", "wi
 const INTRODUCE_TABLE: [&str; 3] = ["from", "into", "update"];
 const MODIFIERS: [&str; 3] = ["only", "ignore", "low_priority"];
 
-/// The tables by which a local transaction's repeat is recognized, each as [`table_of`] gives it.
+/// What a local transaction's repeat is recognized by, as [`subject_of`] gives it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Footprint(Vec<u64>);
+pub struct Footprint {
+    tables: Vec<u64>,
+    /// Not the first call, which may be one that begins all transactions, as for row-level security.
+    last_call: Option<u64>,
+}
 
 impl Footprint {
     /// Notes a statement that is about to run.
@@ -24,23 +29,44 @@ impl Footprint {
                 .next()
                 .is_some_and(|verb| is_one_of(verb, &WRITES))
         };
-        if (self.0.is_empty() || is_write())
-            && let Some(table) = table_of(sql).filter(|table| !self.0.contains(table))
-        {
-            self.0.push(table);
+        if !self.tables.is_empty() && !is_write() {
+            return;
+        }
+        match table_of(sql) {
+            Some(table) if self.tables.contains(&table) => {}
+            Some(table) => self.tables.push(table),
+            None => self.last_call = call_of(sql).or(self.last_call),
         }
     }
 
-    /// Returns `None` if no statement has named a table, so that no repeat could be recognized.
+    /// Returns `None` if no statement has named anything, so that no repeat could be recognized.
     #[must_use]
-    pub fn tables(&self) -> Option<Vec<u64>> {
-        (!self.0.is_empty()).then(|| self.0.clone())
+    pub fn subjects(&self) -> Option<Vec<u64>> {
+        if self.tables.is_empty() {
+            self.last_call.map(|call| vec![call])
+        } else {
+            Some(self.tables.clone())
+        }
     }
 }
 
-/// Hashes the name of the first table that a statement reads or writes, without its schema.
+/// Hashes the name of a statement's first table, or else of the function or procedure that it calls.
 #[must_use]
-pub fn table_of(sql: &[u8]) -> Option<u64> {
+pub fn subject_of(sql: &[u8]) -> Option<u64> {
+    table_of(sql).or_else(|| call_of(sql))
+}
+
+fn call_of(sql: &[u8]) -> Option<u64> {
+    let sql = without_leading_comments(sql);
+    let before_arguments = &sql[..sql.iter().position(|byte| *byte == b'(')?];
+    let mut words = words(before_arguments);
+    words
+        .next()
+        .filter(|verb| is_one_of(verb, &["select", "call", "do"]))?;
+    words.last().map(hash)
+}
+
+fn table_of(sql: &[u8]) -> Option<u64> {
     let mut words = words(sql).skip_while(|word| !is_one_of(word, &INTRODUCE_TABLE));
     let mut name = words.nth(1)?;
     while is_one_of(name, &MODIFIERS) || is_one_of(name, &["select"]) {
@@ -49,13 +75,18 @@ pub fn table_of(sql: &[u8]) -> Option<u64> {
         }
         name = words.next()?;
     }
+    Some(hash(name))
+}
+
+/// Leaves out the name's schema and quotes.
+fn hash(name: &[u8]) -> u64 {
     let mut hasher = DefaultHasher::new();
-    for byte in name.rsplit(|byte| *byte == b'.').next()? {
+    for byte in name.rsplit(|byte| *byte == b'.').next().unwrap_or(name) {
         if !b"\"`".contains(byte) {
             hasher.write_u8(byte.to_ascii_lowercase());
         }
     }
-    Some(hasher.finish())
+    hasher.finish()
 }
 
 fn words(sql: &[u8]) -> impl Iterator<Item = &[u8]> {
@@ -98,12 +129,16 @@ mod tests {
     fn footprint_has_the_first_table_and_those_that_were_written() {
         let mut footprint = Footprint::default();
         footprint.note(b"SELECT 1");
-        assert_eq!(footprint.tables(), None);
+        assert_eq!(footprint.subjects(), None);
+        footprint.note(b"SELECT set_config('app.tenant', '7', true)");
+        footprint.note(b"CALL shop.take (1)");
+        let call = subject_of(b"call take(2)").expect("it has a name");
+        assert_eq!(footprint.subjects(), Some(vec![call]));
         let (first, write) = (b"SELECT * FROM stock", b"INSERT INTO sale VALUES (1)");
         for sql in [&first[..], b"SELECT * FROM customer", write, write] {
             footprint.note(sql);
         }
         let expected = [table_of(first), table_of(write)];
-        assert_eq!(footprint.tables(), expected.into_iter().collect());
+        assert_eq!(footprint.subjects(), expected.into_iter().collect());
     }
 }

@@ -1,6 +1,6 @@
 //! Remembers the losses that a global transaction has yet to make up for.
 
-use accede_writes::repeats::table_of;
+use accede_writes::repeats::subject_of;
 
 use super::Loss;
 use crate::target::Targets;
@@ -28,7 +28,7 @@ impl Unrepeated {
 
     /// Notes a statement of the transaction.
     pub fn note_statement(&mut self, sql: &[u8]) {
-        if let Some(table) = self.first().and_then(|_| table_of(sql)) {
+        if let Some(table) = self.first().and_then(|_| subject_of(sql)) {
             self.0.retain(|loss| match &loss.repeat {
                 Some(Repeat::Attempt(tables)) => !tables.contains(&table),
                 _ => true,

@@ -16,7 +16,7 @@ use accede_link::context::{
 use accede_proto::Xid;
 use accede_writes::{
     lost_writes::{Cause, LostWrites, Verdict},
-    repeats::{Footprint, table_of},
+    repeats::{Footprint, subject_of},
     uncommitted::Uncommitted,
 };
 use futures_util::{StreamExt as _, stream};
@@ -161,7 +161,7 @@ impl State {
     fn note_conflict(&mut self, error: &sqlx::Error) -> bool {
         if let Some(context) = self.context.filter(|_| is_retryable(error)) {
             context.note_conflict(Some(text(error)));
-            if let Some(tables) = std::mem::take(&mut self.footprint).tables() {
+            if let Some(tables) = std::mem::take(&mut self.footprint).subjects() {
                 context.note_lost_attempt(tables, text(error));
             }
         }
@@ -277,7 +277,7 @@ impl Writes {
         self.update(|state| {
             if let Some(context) = state.context {
                 state.footprint.note(sql.as_bytes());
-                context.note_statement(|| table_of(sql.as_bytes()));
+                context.note_statement(|| subject_of(sql.as_bytes()));
             }
         });
     }

@@ -196,7 +196,13 @@ async fn write_made_a_no_op_by_an_undecided_change_fails_only_if_that_change_is_
                 "{sql}: {}",
                 client.error
             );
-            assert_eq!(f.commit(second).await?, Status::Committed);
+            // A write that failed with a conflict and was never repeated prevents the commit.
+            let outcome = if commits {
+                Status::Committed
+            } else {
+                Status::RolledBack
+            };
+            assert_eq!(f.commit(second).await?, outcome, "{sql}");
             f.client().await?.ok(RESET).await?;
         }
     }

@@ -8,7 +8,7 @@ use accede_proto::{Xid, v1::Status};
 use anyhow::{Result, ensure};
 
 use self::generate::{Program, Request};
-use super::service::{CONFLICT, Service, seeds};
+use super::service::{CONFLICT, REPEAT, Service, seeds};
 use crate::{client::Client, fixture::Proxy};
 
 const TABLES: &str = "SELECT concat_ws(' ', ARRAY(SELECT t FROM t ORDER BY t),
@@ -172,6 +172,12 @@ impl Bench {
         }
         let is_accepted = play(&mut clients, &program.inside).await?;
         let expected = committed.filter(|_| is_accepted);
+        if expected.is_some() {
+            // On new connections, so that the program's own keep their state.
+            for proxy in [&self.s.proxy, &self.replica] {
+                proxy.app_in(xid).await?.run(REPEAT).await?;
+            }
+        }
         if expected.is_none() {
             self.s.f.roll_back(xid).await?;
         } else if self.s.f.commit(xid).await? != Status::Committed {

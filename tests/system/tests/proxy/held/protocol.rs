@@ -7,7 +7,7 @@ use futures_util::future::try_join_all;
 
 use super::{
     script::SILENCE,
-    service::{CONFLICT, Service, is_long},
+    service::{CONFLICT, REPEAT, Service, is_long},
 };
 use crate::client::Client;
 
@@ -53,6 +53,7 @@ const SCRIPTS: &[(&str, &[Step])] = &[
         |c| ready(c.execute("late").sync()),
         |c| ready(c.parse("", "SELECT $1::int").bind("", "", &["no number"]).fetch("", 0).sync()),
         |c| up_to("ZZZ", c.pipeline(&["SELECT put(4)"]).pipeline(&["SELECT nonsense"]).query("SELECT put(5)")),
+        |c| ready(c.query(REPEAT)),
     ]),
     ("descriptions", &[
         |c| ready(c.parse("put", PUT).message(DESCRIBE, "Sput\0").sync()),
@@ -109,6 +110,7 @@ const SCRIPTS: &[(&str, &[Step])] = &[
         |c| ready(c.pipeline(&["SELECT put(2)"])),
         |c| up_to("C", c.parse("", "BEGIN").execute("").message(FLUSH, "")),
         |c| ready(c.pipeline(&["SELECT put(3)", "COMMIT"])),
+        |c| ready(c.query(REPEAT)),
     ]),
     ("a failed local transaction", &[
         |c| ready(c.parse("three", THREE).pipeline(&["BEGIN", "SELECT 1 / 0"])),
@@ -235,7 +237,7 @@ async fn eight_connections_of_one_xid_run_many_local_transactions_at_once() -> R
             client.ok(&["BEGIN", &put, "SELECT 1"]).await?;
             if id % 4 == 0 {
                 client.run(CONFLICT).await?;
-                client.ok(&["ROLLBACK"]).await?;
+                client.ok(&["ROLLBACK", REPEAT]).await?;
             } else {
                 client.ok(&["COMMIT"]).await?;
             }

@@ -5,7 +5,8 @@
 //! | `a: SQL` | The client `a` runs it. In the extended protocol, `; ` separates a pipeline's statements |
 //! | `a queries: SQL` | The same, but always in the simple protocol |
 //! | `a tries: SQL` | Runs it in a savepoint, so that its failure spares the global transaction |
-//! | `a gives up` | Rolls back after a conflict, which spares it too |
+//! | `a gives up` | Rolls back after a conflict, which spares it too if the work is repeated |
+//! | `a repeats` | Repeats that work, and finds nothing to do |
 //! | `a sends: SQL`, `a waits`, `a reads` | The same in parts, with a check that no answer arrives |
 //! | `a would wait: SQL` | Checks that it waits for a lock, and cancels it |
 //! | `a prepares NAME: SQL`, `a executes NAME: VALUES` | Named statements of the protocol |
@@ -32,7 +33,7 @@ use accede_proto::{Xid, v1::Status};
 use accede_proxy_wire::postgres::message::{backend, frontend};
 use anyhow::{Context as _, Result, bail, ensure};
 
-use super::service::{CONFLICT, Database, ROLE, Service};
+use super::service::{CONFLICT, Database, REPEAT, ROLE, Service};
 use crate::{client::Client, fixture::Proxy};
 
 /// How long a client must hear nothing to count as waiting. It is longer than the 50 ms after which
@@ -180,6 +181,7 @@ impl<'a> Stage<'a> {
             [] => return self.protocol.queue(client, &text).answer().await,
             ["queries"] => return client.run(&text).await,
             ["tries"] => return self.protocol.attempt(client, &text).await,
+            ["repeats"] => return client.run(REPEAT).await,
             ["gives", "up"] => {
                 let answer = self.protocol.queue(client, CONFLICT).answer().await?;
                 ensure!(

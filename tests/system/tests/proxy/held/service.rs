@@ -16,8 +16,11 @@ use crate::{
 /// The service's role.
 pub(super) const ROLE: &str = "held_app";
 
-/// After this failure, a local transaction may roll back its writes without losing them.
-pub(super) const CONFLICT: &str = "SELECT conflict()";
+/// After this failure, a local transaction may roll back its writes, provided that it is repeated.
+pub(super) const CONFLICT: &str = "WITH attempt AS (SELECT conflict()) SELECT * FROM attempt";
+/// Stands for a retry that finds nothing to do. It shares a name with [`CONFLICT`], and so counts
+/// whatever else the lost work did.
+pub(super) const REPEAT: &str = "WITH attempt AS (SELECT 1) SELECT * FROM attempt";
 
 /// Tests share a server, so another one may be creating these at the same time.
 const ROLES: &str = "DO $$ BEGIN
