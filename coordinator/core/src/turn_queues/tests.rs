@@ -197,10 +197,13 @@ fn blocked_owner_releases_the_waiters_whose_locks_may_block_it() {
     let known = leader.take_with(3, 0, LocalLocks::Known);
     let unknown = leader.take_with(4, 0, LocalLocks::Unknown);
     let mut granted = Vec::new();
-    while leader.now <= BLOCKED_PATIENCE_MS + BLOCKED_REPORT_GAP_MS {
-        leader
-            .queues
-            .note_blocked(xid(1), None, Timestamp(leader.now));
+    while leader.now <= 2 * BLOCKED_PATIENCE_MS {
+        let now = Timestamp(leader.now);
+        leader.queues.note_blocked(xid(1), None, now);
+        // The waiter that has gone ahead was not the cause, and is now blocked too.
+        if granted.contains(&unknown) {
+            leader.queues.note_blocked(xid(4), None, now);
+        }
         leader.review_after(BLOCKED_REPORT_GAP_MS);
         granted.extend(leader.granted());
     }
