@@ -1,6 +1,8 @@
 //! Converts the state machine's rejections, and failures to get a command into the log, to the
 //! protocol's refusals. Each has a machine-readable code and a message.
 
+use std::fmt::Display;
+
 use accede_core::{Decision, Rejection, Reply, Xid};
 use accede_proto::message::QUESTIONS;
 use accede_proto::v1::{self, Refusal, refusal::Code};
@@ -36,11 +38,15 @@ pub(crate) fn invalid(message: impl Into<String>) -> Refusal {
 }
 
 /// The refusal for a value that exceeds a limit.
-pub(crate) fn too_large(what: &str, found: usize, limit: usize) -> Refusal {
-    new(
-        Code::TooLarge,
-        format!("{what} is too large: {found}, at most {limit} are allowed; reduce it"),
-    )
+pub(crate) fn too_large<N: Display>(what: &str, found: N, limit: N) -> Refusal {
+    // Users do not choose their row locks, which follow from the rows that they change.
+    let remedy = if what.contains("row locks") {
+        "split the work into several local transactions"
+    } else {
+        "reduce it"
+    };
+    let message = format!("{what} is too large: {found}, at most {limit} are allowed; {remedy}");
+    new(Code::TooLarge, message)
 }
 
 /// Converts an unsuccessful result of a command to a refusal: a rejection by the state machine, a
@@ -115,10 +121,10 @@ pub(crate) fn of_rejection(
     );
     let resource = resource.unwrap_or("the resource");
     let (code, message) = match rejection {
-        Rejection::TooLarge { what, found, limit } => (
-            Code::TooLarge,
-            format!("{it}: {what} is too large: {found}, at most {limit} are allowed; reduce it"),
-        ),
+        Rejection::TooLarge { what, found, limit } => {
+            let refusal = too_large(what, *found, *limit);
+            (Code::TooLarge, format!("{it}: {}", refusal.message))
+        }
         Rejection::Malformed(what) => (Code::Invalid, format!("{it}: malformed request: {what}")),
         Rejection::LeaseEnded => (
             Code::LeaseEnded,

@@ -10,6 +10,7 @@
 --   accede.snapshot  what start() has returned; only the proxy sets and reads it
 --   accede.attempt   the row that an INSERT is about to write
 --   accede.encoding  a client encoding other than UTF8 in which a row was recorded
+--   accede.rows      how many changes the full chunks of a branch hold
 --   accede.chunks, accede.skips   the lengths of two series of notes; see append()
 CREATE OR REPLACE FUNCTION accede_capture.branch() RETURNS text LANGUAGE sql STABLE
 RETURN nullif(nullif(current_setting('accede.xid', true), ''), 'required');
@@ -33,6 +34,7 @@ CREATE OR REPLACE FUNCTION accede_capture.append(series text, note text) RETURNS
 DECLARE
   n integer := nullif(current_setting(series || 's', true), '');
   chunk text;
+  changes integer;
 BEGIN
   IF n = 512 AND accede_capture.is_bulk(series) THEN
     RETURN false;
@@ -47,6 +49,17 @@ BEGIN
       RAISE program_limit_exceeded USING
         MESSAGE = 'accede: the captured rows of this branch are too large',
         HINT = 'Change fewer rows in one local transaction, or use XA mode.';
+    END IF;
+    -- The agent would refuse such a branch at its commit, so the statement need not go on. A change that
+    -- moves a row between partitions has several notes, and a message has no row.
+    IF n IS NOT NULL AND series = 'accede.chunk' AND current_setting('accede.started', true) IS DISTINCT FROM 'local' THEN
+      changes := coalesce(nullif(current_setting('accede.rows', true), ''), '0')::integer
+        + cardinality(string_to_array(chunk, ';')) - cardinality(string_to_array(chunk, ',,;'));
+      IF set_config('accede.rows', changes::text, true)::integer > 20000 THEN
+        RAISE program_limit_exceeded USING
+          MESSAGE = 'accede: this branch changes more than 10000 rows',
+          HINT = 'Split the work into several local transactions, or use held sessions or XA mode.';
+      END IF;
     END IF;
     n := set_config(series || 's', (coalesce(n, 0) + 1)::text, true);
     chunk := '';

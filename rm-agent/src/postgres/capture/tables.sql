@@ -68,7 +68,7 @@ DECLARE
   taken regclass;
 BEGIN
   SELECT t.tgrelid INTO taken FROM pg_catalog.pg_trigger t
-  WHERE t.tgrelid IN (SELECT name UNION SELECT relid FROM pg_partition_tree(name))
+  WHERE t.tgrelid = ANY (name::oid || ARRAY(SELECT relid::oid FROM pg_partition_tree(name)))
     AND t.tgname = trigger_name AND NOT EXISTS (SELECT FROM accede_capture.triggers o WHERE o.id = t.oid);
   IF FOUND THEN
     RAISE duplicate_object USING MESSAGE = format(

@@ -18,7 +18,7 @@ FROM pg_catalog.pg_class c JOIN pg_catalog.pg_namespace n ON n.oid = c.relnamesp
 CROSS JOIN LATERAL (SELECT CASE
   WHEN accede_capture.is_kept(c.oid) THEN 'kept'
   WHEN NOT EXISTS (
-    SELECT FROM (SELECT c.oid UNION SELECT relid FROM pg_partition_tree(c.oid)) p(id)
+    SELECT FROM unnest(c.oid || ARRAY(SELECT relid::oid FROM pg_partition_tree(c.oid))) p(id)
     WHERE NOT accede_capture.has_triggers(p.id))
     -- An earlier capture lacks it, and the conditions of its other triggers are outdated.
     AND EXISTS (SELECT FROM accede_capture.triggers t

@@ -379,6 +379,9 @@ FROM pg_catalog.pg_constraint k
 JOIN pg_catalog.pg_class c ON c.oid = k.conrelid
 JOIN pg_catalog.pg_namespace n ON n.oid = c.relnamespace
 WHERE k.contype = 'f' AND k.confrelid = $1::int8::oid
+  -- Only the dependencies have an index for the referenced table.
+  AND k.oid = ANY (ARRAY(SELECT d.objid FROM pg_catalog.pg_depend d
+                         WHERE d.refclassid = 'pg_catalog.pg_class'::regclass AND d.refobjid = $1::int8::oid))
   -- The partitions of a referencing table have copies of its key.
   AND k.conparentid = 0
   -- Since PostgreSQL 18 there are keys that nobody enforces: they change no rows.

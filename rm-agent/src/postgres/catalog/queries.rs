@@ -14,8 +14,7 @@ SELECT c.oid::int8, n.nspname::text, c.relname::text, c.relkind::text, c.relpers
                  'source', p.prosrc) ORDER BY t.tgname), '[]')::text
         FROM pg_catalog.pg_trigger t
         JOIN pg_catalog.pg_proc p ON p.oid = t.tgfoid
-        WHERE (t.tgrelid = c.oid OR t.tgparentid = 0 AND t.tgrelid IN (
-                 SELECT relid FROM pg_catalog.pg_partition_tree(c.oid)))
+        WHERE t.tgrelid = ANY (c.oid || tree.ids) AND (t.tgrelid = c.oid OR t.tgparentid = 0)
           AND NOT t.tgisinternal AND t.tgenabled IN ('O', 'A')
           AND NOT (t.tgname = 'zz_accede_capture_attempt' AND p.prosrc LIKE '%accede_capture.record(%')
           -- They look at nothing but the row.
@@ -35,8 +34,8 @@ SELECT c.oid::int8, n.nspname::text, c.relname::text, c.relkind::text, c.relpers
                 SELECT x.refobjid, NULL FROM pg_catalog.pg_constraint k
                 JOIN pg_catalog.pg_depend x ON x.classid = 'pg_catalog.pg_constraint'::regclass
                      AND x.objid = k.oid AND x.refclassid = 'pg_catalog.pg_proc'::regclass
-                WHERE k.conrelid = c.oid OR k.contypid IN (
-                  SELECT atttypid FROM pg_catalog.pg_attribute WHERE attrelid = c.oid)
+                WHERE k.conrelid = c.oid OR k.contypid = ANY (ARRAY(
+                  SELECT atttypid FROM pg_catalog.pg_attribute WHERE attrelid = c.oid))
               ) u(id, num)
               JOIN pg_catalog.pg_proc p ON p.oid = u.id
               JOIN pg_catalog.pg_language l ON l.oid = p.prolang
@@ -66,8 +65,7 @@ SELECT c.oid::int8, n.nspname::text, c.relname::text, c.relkind::text, c.relpers
                               WHERE k.contype = 'f' AND k.confrelid = p.oid AND k.conparentid = 0)
                    THEN 'is referenced by a foreign key of its own'
                END AS why
-        FROM pg_catalog.pg_partition_tree(c.oid) t JOIN pg_catalog.pg_class p ON p.oid = t.relid
-        WHERE t.relid <> c.oid ORDER BY why LIMIT 1),
+        FROM pg_catalog.pg_class p WHERE p.oid = ANY (tree.ids) AND p.oid <> c.oid ORDER BY why LIMIT 1),
        c.reltype::int8, (SELECT y.typarray::int8 FROM pg_catalog.pg_type y WHERE y.oid = c.reltype),
        has_table_privilege(c.oid, 'SELECT') AND has_any_column_privilege(c.oid, 'UPDATE'),
        3 = (SELECT count(*) FROM pg_catalog.pg_trigger t WHERE t.tgrelid = c.oid
@@ -77,6 +75,10 @@ SELECT c.oid::int8, n.nspname::text, c.relname::text, c.relkind::text, c.relpers
        has_table_privilege(c.oid, 'SELECT'),
        (SELECT oid::int8 FROM pg_catalog.pg_roles WHERE rolname = current_user)
 FROM pg_catalog.pg_class c JOIN pg_catalog.pg_namespace n ON n.oid = c.relnamespace
+-- As an array, because the planner expects 1,000 rows of the function. It would then scan whole
+-- catalogs, and compile the query.
+CROSS JOIN LATERAL (
+  SELECT ARRAY(SELECT relid::oid FROM pg_catalog.pg_partition_tree(c.oid)) OFFSET 0) tree(ids)
 WHERE c.oid = to_regclass($1)";
 
 /// The select list that [`ValueKind`](super::constraints::ValueKind) reads for `a`, an attribute of

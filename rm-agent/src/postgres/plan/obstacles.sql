@@ -2,7 +2,7 @@
 -- The statements of one message share a transaction, whose end resets the setting.
 SET LOCAL session_replication_role = replica;
 WITH tree(id) AS (
-  SELECT $1::oid UNION SELECT relid::oid FROM pg_catalog.pg_partition_tree($1)
+  SELECT $1::oid UNION SELECT unnest(ARRAY(SELECT relid::oid FROM pg_catalog.pg_partition_tree($1)))
 ), keys AS (
   SELECT k.*, CASE WHEN k.conrelid IN (TABLE tree) THEN k.confrelid ELSE k.conrelid END AS other
   FROM pg_catalog.pg_constraint k

@@ -1,7 +1,7 @@
 -- The NOT VALID constraints of a table and its partitions, which an old row may violate although the
 -- same values could not be written now. Each comes with a condition that finds such a row.
 WITH tree(id) AS (
-  SELECT $1::oid UNION SELECT relid::oid FROM pg_catalog.pg_partition_tree($1)
+  SELECT $1::oid UNION SELECT unnest(ARRAY(SELECT relid::oid FROM pg_catalog.pg_partition_tree($1)))
 )
 SELECT s.kind, k.conname::text,
        concat(CASE WHEN s.own <> $1 THEN pg_catalog.pg_get_partition_constraintdef(s.own) || ' AND ' END,

@@ -57,3 +57,16 @@ async fn branches_and_ordinary_writes_do_not_read_pg_locks() -> Result<()> {
     }
     Ok(())
 }
+
+#[tokio::test]
+async fn branch_with_too_many_rows_is_refused_while_its_statement_runs() -> Result<()> {
+    let f = Fixture::new().await?;
+    let proxy = f.proxy(&[]).await?;
+    let mut client = proxy.client_in(f.begin().await?).await?;
+    let at_limit = "INSERT INTO stock SELECT generate_series(101, 10100), 0";
+    client.ok(&[at_limit, "BEGIN"]).await?;
+    let endless = "INSERT INTO stock SELECT generate_series(20000, 2000000000), 0";
+    assert!(client.run(endless).await?.contains("54000"));
+    assert!(client.error.contains("10000 rows"), "{}", client.error);
+    Ok(())
+}
