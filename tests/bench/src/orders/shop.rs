@@ -84,6 +84,7 @@ impl Shop {
             let coordinator = format!("ACCEDE_COORDINATOR={decider}");
             let in_rust = |name: &'static str, port: u16, reaches: &str| {
                 let argv = [
+                    "env",
                     &coordinator,
                     &program,
                     "shop",
