@@ -17,8 +17,7 @@ use accede_proxy_wire::{
 };
 use accede_rm_agent::{
     Error,
-    proxied::Savepoint,
-    proxied::{self, Connection, Duplicate, Local, Mode, Sent, Tracker},
+    proxied::{self, Connection, Duplicate, Local, Mode, Savepoint, Sent, Tracker},
     sqlx,
 };
 use bytes::Bytes;

@@ -376,15 +376,14 @@ impl<DB: Dialect> AtConnection<DB> {
         statement: &Statement<DB>,
         plan: &DB::Plan,
     ) -> Result<Option<Names>, Refused> {
-        if DB::SYNTAX.is_none() || self.branch.is_none() {
+        if DB::SYNTAX.is_none() {
             return Ok(None);
         }
         let access = &*(self.pool).access(statement.sql.as_str(), statement.has_arguments());
         let table = DB::table_for_turns(self, plan);
-        let (pool, branch) = (
-            &self.pool,
-            self.branch.as_mut().expect("it was checked above"),
-        );
+        let (pool, Some(branch)) = (&self.pool, self.branch.as_mut()) else {
+            return Ok(None);
+        };
         if is_local_setting(statement.sql.as_str()).is_some() {
             branch.turns.timeouts.note(statement.sql.as_str());
         }
