@@ -30,7 +30,7 @@ export interface Route {
   readsCanWait?: boolean;
   /** Whether the login sets `accede.xid`, to `required` or `local`. */
   hasOwnDefault?: boolean;
-  /** Whether a pooler stands in front of the proxy. */
+  /** Whether a pooler is in front of the proxy. */
   isPooled?: boolean;
 }
 

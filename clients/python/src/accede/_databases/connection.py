@@ -28,7 +28,7 @@ _DIRECT_QUESTION = (
 ENDING = re.compile(r"\s*(COMMIT|ROLLBACK)(\s+TO\s+(SAVEPOINT\s+)?\w+)?\s*;?\s*", re.IGNORECASE)
 
 UNKNOWN = "?"
-"""Stands in for a statement without a text, and so counts as one that may write."""
+"""A placeholder for a statement without a text, which counts as one that may write."""
 
 _OWN_DEFAULT = re.compile(r"accede\.xid\W+(required|local)|~local")
 
