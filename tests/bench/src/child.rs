@@ -1,6 +1,7 @@
 //! Child processes that stop when this process exits, for any reason.
 
 use std::{
+    collections::HashMap,
     ffi::{OsStr, OsString},
     fs::File,
     path::PathBuf,
@@ -13,6 +14,7 @@ use accede_test_servers::{
     launch::{Kind, script},
 };
 use anyhow::{Context as _, bail, ensure};
+use parking_lot::Mutex;
 use tempfile::TempDir;
 use tokio::{
     net::TcpStream,
@@ -32,6 +34,8 @@ pub(crate) struct Running {
     supervisor: Child,
     name: &'static str,
     output: PathBuf,
+    /// The last CPU time seen of each process's threads, including those that have ended.
+    threads: Mutex<HashMap<String, HashMap<OsString, Duration>>>,
 }
 
 impl Running {
@@ -75,6 +79,7 @@ impl Running {
             supervisor,
             name,
             output,
+            threads: Mutex::default(),
         })
     }
 
@@ -107,14 +112,15 @@ impl Running {
             // The process may have exited in the meantime.
             let stat = read("stat").unwrap_or_default();
             let after_name = stat.rsplit(')').next().unwrap_or_default();
-            // The CPU time fields of `/proc/PID/stat` are utime, stime, cutime and cstime.
-            let mut times = [Duration::ZERO; 4];
-            for (time, ticks) in times.iter_mut().zip(after_name.split_whitespace().skip(11)) {
-                *time = Duration::from_millis(10) * ticks.parse::<u32>()?;
+            // These fields of `/proc/PID/stat` are the times of the children that have exited.
+            for ticks in after_name.split_whitespace().skip(13).take(2) {
+                total += Duration::from_millis(10) * ticks.parse::<u32>()?;
             }
-            // This is finer than those, but omits the threads that have ended.
-            let precise = cpu_time(std::slice::from_ref(&process)).unwrap_or_default();
-            total += precise.max(times[0] + times[1]) + times[2] + times[3];
+            // The times of threads are much finer than those of their process.
+            let mut seen = self.threads.lock();
+            let threads = seen.entry(process.clone()).or_default();
+            threads.extend(thread_times(&process).unwrap_or_default());
+            total += threads.values().sum::<Duration>();
             let children = read(&format!("task/{process}/children")).unwrap_or_default();
             processes.extend(children.split_whitespace().map(str::to_owned));
         }
@@ -198,16 +204,23 @@ impl Running {
 
 /// Returns the total CPU time of these processes. Linux only.
 pub(crate) fn cpu_time(processes: &[String]) -> anyhow::Result<Duration> {
-    let mut nanos = 0;
+    let mut total = Duration::ZERO;
     for process in processes {
-        for thread in std::fs::read_dir(format!("/proc/{process}/task"))? {
-            let schedstat = std::fs::read_to_string(thread?.path().join("schedstat"))?;
-            nanos += schedstat
-                .split(' ')
-                .next()
-                .unwrap_or_default()
-                .parse::<u64>()?;
-        }
+        total += thread_times(process)?.values().sum::<Duration>();
     }
-    Ok(Duration::from_nanos(nanos))
+    Ok(total)
+}
+
+fn thread_times(process: &str) -> anyhow::Result<HashMap<OsString, Duration>> {
+    let mut times = HashMap::new();
+    for thread in std::fs::read_dir(format!("/proc/{process}/task"))? {
+        let thread = thread?;
+        // The thread may have ended in the meantime.
+        let Ok(schedstat) = std::fs::read_to_string(thread.path().join("schedstat")) else {
+            continue;
+        };
+        let nanos = schedstat.split(' ').next().unwrap_or_default().parse()?;
+        times.insert(thread.file_name(), Duration::from_nanos(nanos));
+    }
+    Ok(times)
 }

@@ -6,6 +6,7 @@ mod child;
 mod clock;
 mod compat;
 mod coordinator;
+mod jobs;
 mod locks;
 mod messages;
 mod network_namespace;
@@ -63,6 +64,8 @@ enum Command {
     /// Compare the proxy with PgBouncer or a TCP relay and with the Rust library, and measure its
     /// memory and what it adds to a Django request.
     Proxy(proxy::Options),
+    /// Compare the CPU time of everyday jobs, small and large, with that on a direct connection.
+    Jobs(jobs::Options),
     /// Run one service of the shop; started by `orders`.
     #[command(hide = true)]
     Shop(orders::service::Options),
@@ -86,6 +89,7 @@ fn main() -> ExitCode {
         | Command::Cluster(_)
         | Command::Compat(_)
         | Command::Locks(_)
+        | Command::Jobs(_)
         | Command::Relay { .. } => tokio::runtime::Builder::new_current_thread(),
         // Benchmarks that act as a service use one thread per core, as a service would.
         Command::At(_) | Command::Proxy(_) | Command::Messages(_) | Command::Shop(_) => {
@@ -124,6 +128,7 @@ async fn run(arguments: &Arguments) -> anyhow::Result<()> {
         Command::At(options) => at::run(options, &accede(arguments)?, arguments.json).await,
         Command::Proxy(options) => proxy::run(options, &accede(arguments)?, arguments.json).await,
         Command::Orders(options) => orders::run(options, &accede(arguments)?, arguments.json).await,
+        Command::Jobs(options) => jobs::run(options, &accede(arguments)?, arguments.json).await,
         Command::Shop(options) => orders::service::run(options).await,
         Command::Relay { address, server } => proxy::relay::run(*address, *server).await,
     }

@@ -106,13 +106,23 @@ impl Options {
 }
 
 /// The databases that the proxy supports.
-#[derive(Clone, Copy, Debug, ValueEnum)]
-enum Server {
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(crate) enum Server {
     Postgres,
     #[value(name = "mariadb")]
     MariaDb,
     #[value(name = "mysql")]
     MySql,
+}
+
+impl From<Server> for Kind {
+    fn from(server: Server) -> Self {
+        match server {
+            Server::Postgres => Self::Postgres,
+            Server::MariaDb => Self::MariaDb,
+            Server::MySql => Self::MySql,
+        }
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -211,11 +221,7 @@ struct Bench<'a> {
 /// # Errors
 /// Fails if a server does not start or a statement fails.
 pub(crate) async fn run(options: &Options, accede: &Path, json: bool) -> anyhow::Result<()> {
-    let kind = match options.database {
-        Server::Postgres => Kind::Postgres,
-        Server::MariaDb => Kind::MariaDb,
-        Server::MySql => Kind::MySql,
-    };
+    let kind = Kind::from(options.database);
     let modes = match kind {
         Kind::Postgres => options.mode.as_slice(),
         _ => &[Mode::At],
@@ -240,6 +246,30 @@ pub(crate) async fn run(options: &Options, accede: &Path, json: bool) -> anyhow:
         }
     }
     report::print(&rows, json)
+}
+
+/// Starts `accede proxy` in front of `url`. Returns it with the address on which it will listen.
+pub(crate) fn spawn(
+    accede: &Path,
+    url: &str,
+    coordinator: &Coordinator,
+    flags: &[&str],
+) -> anyhow::Result<(Running, String)> {
+    let listen = format!("127.0.0.1:{}", free_port());
+    let coordinator = &coordinator.address;
+    let argv = [
+        "proxy",
+        url,
+        "--coordinator",
+        coordinator,
+        "--listen",
+        &listen,
+    ];
+    let argv = [accede]
+        .into_iter()
+        .chain(argv.iter().chain(flags).map(Path::new));
+    let folder = TempDir::with_prefix("accede-bench-")?;
+    Ok((Running::start("the proxy", "TERM", folder, argv)?, listen))
 }
 
 impl<'a> Bench<'a> {
@@ -270,22 +300,8 @@ impl<'a> Bench<'a> {
         flags: &[&str],
         connect: impl AsyncFn(&str) -> anyhow::Result<C>,
     ) -> anyhow::Result<Proxy> {
-        let listen = format!("127.0.0.1:{}", free_port());
-        let coordinator = &self.coordinator.address;
-        let argv = [
-            "proxy",
-            url,
-            "--mode",
-            self.mode.name(),
-            "--coordinator",
-            coordinator,
-            "--listen",
-            &listen,
-        ];
-        let argv = argv.iter().chain(flags).map(Path::new);
-        let argv = [self.accede].into_iter().chain(argv);
-        let folder = TempDir::with_prefix("accede-bench-")?;
-        let running = Running::start("the proxy", "TERM", folder, argv)?;
+        let flags = [&["--mode", self.mode.name()], flags].concat();
+        let (running, listen) = spawn(self.accede, url, &self.coordinator, &flags)?;
         let url = self.database.url_at(&listen);
         let listens = until(async || Ok(connect(&url).await?.close().await?));
         listens.await.with_context(|| running.tail())?;

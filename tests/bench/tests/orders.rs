@@ -1,5 +1,5 @@
 //! Runs `orders` briefly, to check that each variant takes orders and that stock, orders and money
-//! balance.
+//! balance. A few `jobs` run too.
 
 use std::process::Command;
 
@@ -68,4 +68,16 @@ fn variants_in_rust_keep_the_books_with_declined_orders() {
 #[test]
 fn variants_in_java_keep_stock_and_money_consistent() {
     measure("seata,seata-on-accede", 3);
+}
+
+#[test]
+fn jobs_run_through_the_proxy_and_in_rust() {
+    let arguments = "jobs --json --small --rounds 1 --job counter,savepoints,delete_rows_rollback";
+    let json = bench(&arguments.split(' ').collect::<Vec<_>>());
+    let report: Value = serde_json::from_str(&json).expect("JSON");
+    let rows = report["rows"].as_array().expect("rows");
+    assert_eq!(rows.len(), 4 * 3, "{report}");
+    for row in rows {
+        assert!(row["ratio"].as_f64() > Some(0.0), "{row}");
+    }
 }

@@ -15,6 +15,8 @@ use crate::child::Running;
 /// The number of rows in the `stock` table.
 pub(crate) const ROWS: i64 = 10_000;
 
+const CONNECTIONS: u32 = 300;
+
 /// Databases that AT branches run on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Kind {
@@ -28,7 +30,7 @@ pub(crate) enum Kind {
 
 impl Kind {
     /// The database's name in the results.
-    pub(super) fn name(self) -> &'static str {
+    pub(crate) fn name(self) -> &'static str {
         match self {
             Self::Postgres => "postgres",
             Self::MariaDb => "mariadb",
@@ -52,7 +54,7 @@ enum Backend {
 /// A running database.
 pub(crate) struct Database {
     backend: Backend,
-    pub(super) kind: Kind,
+    pub(crate) kind: Kind,
     /// The server's address, like `127.0.0.1:5432`, or the directory of the SQLite file.
     pub(crate) address: String,
     /// The parts of the connection URL before and after the address.
@@ -65,17 +67,26 @@ impl Database {
     /// # Errors
     /// Fails if the database is not installed or does not start. The message says what to do.
     pub(crate) async fn start(kind: Kind) -> anyhow::Result<Self> {
+        Self::start_with(kind, CONNECTIONS).await
+    }
+
+    /// Like [`Self::start`], with room for a thousand more connections.
+    pub(crate) async fn start_for_many_clients(kind: Kind) -> anyhow::Result<Self> {
+        Self::start_with(kind, CONNECTIONS + 1_000).await
+    }
+
+    async fn start_with(kind: Kind, connections: u32) -> anyhow::Result<Self> {
         match kind {
-            Kind::Postgres => Self::start_postgres(&[]).await,
-            Kind::MariaDb => mariadb::start().await,
-            Kind::MySql => mariadb::start_mysql().await,
+            Kind::Postgres => postgres::start(&[], connections).await,
+            Kind::MariaDb => mariadb::start(connections).await,
+            Kind::MySql => mariadb::start_mysql(connections).await,
             Kind::Sqlite => sqlite::start().await,
         }
     }
 
     /// Like [`Self::start`]. `wrapper` is a prefix for the server's command, such as `env NAME=VALUE`.
     pub(crate) async fn start_postgres(wrapper: &[String]) -> anyhow::Result<Self> {
-        postgres::start(wrapper).await
+        postgres::start(wrapper, CONNECTIONS).await
     }
 
     /// The CPU time of the server's processes.
@@ -94,6 +105,16 @@ impl Database {
     /// Returns the database's URL with another address, such as a proxy's.
     pub(crate) fn url_at(&self, address: &str) -> String {
         format!("{}{address}{}", self.url_parts.0, self.url_parts.1)
+    }
+
+    /// Returns the URL of another database on the server, at this address. It turns TLS off, which
+    /// only MySQL offers by default.
+    pub(crate) fn url_of(&self, address: &str, name: &str) -> String {
+        let without_tls = match self.kind {
+            Kind::MySql => "?ssl-mode=disabled",
+            _ => "",
+        };
+        format!("{}{address}/{name}{without_tls}", self.url_parts.0)
     }
 
     /// Stops the database and removes its files.

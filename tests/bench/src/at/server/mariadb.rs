@@ -9,27 +9,28 @@ use super::{Database, Kind, launch, stock_values};
 
 /// The server's options. Commits stay fully durable. There is no binary log, because there is no
 /// replica.
-const SETTINGS: [&str; 3] = [
+const SETTINGS: [&str; 2] = [
     "--innodb-flush-log-at-trx-commit=1",
-    "--max-connections=300",
     "--innodb-buffer-pool-size=512M",
 ];
 
 // MariaDB and MySQL are both started so that they skip flushing at shutdown, because their files
 // are removed anyway.
-pub(super) async fn start() -> anyhow::Result<Database> {
+pub(super) async fn start(connections: u32) -> anyhow::Result<Database> {
     let options = [
         "--skip-name-resolve",
         "--innodb-log-file-size=512M",
         "--innodb-fast-shutdown=3",
+        &format!("--max-connections={connections}"),
     ];
     serve(Server::MariaDb, Kind::MariaDb, &options).await
 }
 
-pub(super) async fn start_mysql() -> anyhow::Result<Database> {
+pub(super) async fn start_mysql(connections: u32) -> anyhow::Result<Database> {
     let options = [
         "--innodb-redo-log-capacity=512M",
         "--innodb-fast-shutdown=2",
+        &format!("--max-connections={connections}"),
     ];
     serve(Server::MySql, Kind::MySql, &options).await
 }

@@ -9,10 +9,9 @@ use super::{Backend, Database, Kind, ROWS};
 use crate::child::Running;
 
 /// The server's options, which minimize background work but keep commits fully durable.
-const SETTINGS: [&str; 10] = [
+const SETTINGS: [&str; 9] = [
     "fsync=on",
     "synchronous_commit=on",
-    "max_connections=300",
     "max_prepared_transactions=100",
     "shared_buffers=512MB",
     "max_wal_size=4GB",
@@ -23,10 +22,11 @@ const SETTINGS: [&str; 10] = [
     "pg_stat_statements.track=none",
 ];
 
-pub(super) async fn start(wrapper: &[String]) -> anyhow::Result<Database> {
-    let options = SETTINGS.map(|setting| ["-c", setting]);
-    let (running, address) =
-        Running::database("postgres", Postgres, wrapper, options.as_flattened())?;
+pub(super) async fn start(wrapper: &[String], connections: u32) -> anyhow::Result<Database> {
+    let connections = format!("max_connections={connections}");
+    let settings = SETTINGS.into_iter().chain([&*connections]);
+    let options = Vec::from_iter(settings.flat_map(|setting| ["-c", setting]));
+    let (running, address) = Running::database("postgres", Postgres, wrapper, &options)?;
     let database = Database {
         backend: Backend::Server(running.into()),
         kind: Kind::Postgres,
