@@ -440,6 +440,15 @@ impl State {
         behind
     }
 
+    /// Returns the transactions that can still undo rows of a table with this name, and perhaps others.
+    pub fn writers_of_table(
+        &self,
+        resource: &Resource,
+        table: &str,
+    ) -> impl Iterator<Item = Xid> + use<'_> {
+        self.locks.writers_of_table(resource, table)
+    }
+
     /// Returns the rows for which a transaction is the first holder, plus the unheld rows for which
     /// it is the first waiter. Across all transactions, each row appears once.
     #[must_use]

@@ -75,6 +75,9 @@ pub const AWAIT_TAKE_MS: u32 = 10_000;
 pub const RESOURCES_PER_AGENT: usize = 64;
 /// Maximum number of transactions that an agent can ask about in one request.
 pub const ASK_ENDED: usize = 10_000;
+
+/// Maximum number of a table's writers that an agent is told of. With more, it reads its undo records.
+pub const WRITERS_LISTED: usize = 50_000;
 /// Default number of transactions or row locks in one response to an operator.
 pub const LIST_DEFAULT: usize = 100;
 /// Maximum number of transactions or row locks in one response to an operator.

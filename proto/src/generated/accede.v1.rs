@@ -4968,7 +4968,7 @@ pub struct BranchRequest {
     pub tag: u64,
     #[prost(
         oneof = "branch_request::Body",
-        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20"
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21"
     )]
     pub body: ::core::option::Option<branch_request::Body>,
 }
@@ -5021,6 +5021,8 @@ pub mod branch_request {
         /// The response is `victims`.
         #[prost(message, tag = "20")]
         LockWaitsSeen(super::LockWaitsSeen),
+        #[prost(message, tag = "21")]
+        AskWriters(super::AskWriters),
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -5030,7 +5032,7 @@ pub struct BranchEvent {
     pub tag: u64,
     #[prost(
         oneof = "branch_event::Body",
-        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16"
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17"
     )]
     pub body: ::core::option::Option<branch_event::Body>,
 }
@@ -5074,6 +5076,8 @@ pub mod branch_event {
         Held(super::Held),
         #[prost(message, tag = "16")]
         Victims(super::Victims),
+        #[prost(message, tag = "17")]
+        Writers(super::Writers),
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -5495,6 +5499,25 @@ pub struct AskStanding {
     pub resource: ::prost::alloc::string::String,
     #[prost(fixed64, repeated, tag = "2")]
     pub xids: ::prost::alloc::vec::Vec<u64>,
+}
+/// Asks which transactions hold exclusive or escrow row locks in these tables. A leader responds only
+/// after a quorum has confirmed its leadership.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AskWriters {
+    #[prost(string, tag = "1")]
+    pub resource: ::prost::alloc::string::String,
+    /// Without their schemas. The case of ASCII letters is ignored.
+    #[prost(string, repeated, tag = "2")]
+    pub tables: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+/// The response to `AskWriters`. It may list further transactions.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Writers {
+    #[prost(fixed64, repeated, tag = "1")]
+    pub xids: ::prost::alloc::vec::Vec<u64>,
+    /// There are too many to list, and `xids` is empty.
+    #[prost(bool, tag = "2")]
+    pub are_too_many: bool,
 }
 /// Reports the 3PC promises in the agent's database that have waited past their timeout, as of its
 /// last check. Used for metrics, and gets no response. Not resent while there are none.

@@ -8,11 +8,15 @@ mod escrow;
 mod lock_request;
 mod row;
 mod waits;
+mod writers;
 
 use alloc::collections::{BTreeMap, BTreeSet};
 
 pub(crate) use self::lock_request::{LockRequest, Ticket, TicketId};
-use self::row::{Queued, Row};
+use self::{
+    row::{Queued, Row},
+    writers::Writers,
+};
 #[cfg(feature = "planted-bugs")]
 use crate::planted::{self, Bug};
 use crate::{
@@ -39,6 +43,7 @@ pub(crate) struct RowLocks {
     rows: BTreeMap<Resource, HashMap<LockKey, Row>>,
     tickets: BTreeMap<TicketId, Ticket>,
     waiting_of: BTreeMap<Xid, BTreeSet<TicketId>>,
+    table_writers: Writers,
     next_ticket: u64,
     held: u64,
 }
@@ -73,6 +78,15 @@ impl RowLocks {
 
     pub(crate) fn exclusive_holder(&self, resource: &Resource, key: &LockKey) -> Option<Xid> {
         self.rows.get(resource)?.get(key)?.exclusive_holder()
+    }
+
+    /// Returns the transactions that have changed rows of a table with this name, and perhaps others.
+    pub(crate) fn writers_of_table(
+        &self,
+        resource: &Resource,
+        table: &str,
+    ) -> impl Iterator<Item = Xid> + use<'_> {
+        self.table_writers.of(resource, table)
     }
 
     /// Returns a row's holders and waiters, for display.
@@ -177,6 +191,7 @@ impl RowLocks {
         let Some(rows) = self.rows.get_mut(resource) else {
             return waited_for;
         };
+        self.table_writers.add(xid, resource, locks);
         for lock in locks {
             let row = rows.entry(lock.key.clone()).or_default();
             self.held += u64::from(row.hold(xid, branch, &lock.mode));
@@ -197,6 +212,7 @@ impl RowLocks {
         let Some(rows) = self.rows.get_mut(resource) else {
             return next;
         };
+        self.table_writers.remove(xid, resource, locks);
         for lock in locks {
             let Some(row) = rows.get_mut(&lock.key) else {
                 continue;

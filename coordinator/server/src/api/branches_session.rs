@@ -4,8 +4,9 @@ use std::sync::Arc;
 
 use accede_core::{BranchId, Command, ProcessId, Resource, State, Xid};
 use accede_proto::v1::{
-    Attached, Backlog, BranchEvent, BranchRequest, Empty, LockWaitsSeen, MessagesSeen,
-    OpenBranchSession, Refusal, UndoMissing, branch_event, branch_request::Body, refusal::Code,
+    AskWriters, Attached, Backlog, BranchEvent, BranchRequest, Empty, LockWaitsSeen, MessagesSeen,
+    OpenBranchSession, Refusal, UndoMissing, Writers, branch_event, branch_request::Body,
+    refusal::Code,
 };
 use tonic::Streaming;
 
@@ -18,7 +19,7 @@ use crate::{
         orders::Promises,
         sessions::{BranchAsk, BranchCall, BranchSession},
     },
-    limits::{ASK_ENDED, RESOURCES_PER_AGENT},
+    limits::{ASK_ENDED, RESOURCES_PER_AGENT, WRITERS_LISTED},
     pipeline::{queue::Job, reply_to::ReplyTo},
     wire::{convert, output::Output, refusal, submit_error::SubmitError},
 };
@@ -325,6 +326,7 @@ impl Reader {
                 };
                 self.ask_about(tag, &wire.xids, standing).map(Some)
             }
+            Some(Body::AskWriters(wire)) => self.ask_writers(tag, wire).map(Some),
             Some(Body::PromisesSeen(wire)) => {
                 let resource = self.resource(&wire.resource)?;
                 let seen = Promises {
@@ -461,6 +463,23 @@ impl Reader {
         let session = Arc::clone(&self.session);
         Ok(Job::Read(Box::new(move |state| match state {
             Ok(state) => session.push(tag, answer(state, &xids)),
+            Err(error) => session.refuse(tag, refusal::of_submit_error(&error)),
+        })))
+    }
+
+    fn ask_writers(&self, tag: u64, wire: AskWriters) -> Result<Job, Box<Refusal>> {
+        convert::at_most("the list of tables", wire.tables.len(), ASK_ENDED)?;
+        let (resource, session) = (self.resource(&wire.resource)?, Arc::clone(&self.session));
+        let writers = move |state: &State| {
+            let all =
+                (wire.tables.iter()).flat_map(|table| state.writers_of_table(&resource, table));
+            let xids = Vec::from_iter(all.take(WRITERS_LISTED + 1).map(Xid::get));
+            let are_too_many = xids.len() > WRITERS_LISTED;
+            let xids = if are_too_many { Vec::new() } else { xids };
+            branch_event::Body::Writers(Writers { xids, are_too_many })
+        };
+        Ok(Job::Read(Box::new(move |state| match state {
+            Ok(state) => session.push(tag, writers(state)),
             Err(error) => session.refuse(tag, refusal::of_submit_error(&error)),
         })))
     }
