@@ -3,8 +3,13 @@
 /// Maximum length of an SQL text that is analyzed, in bytes.
 pub const MAX_SQL_BYTES: usize = 64 * 1024 * 1024;
 
-/// Maximum number of words, values and symbols in such a text.
-pub const MAX_SQL_TOKENS: usize = 1024 * 1024;
+/// Maximum number of words, values and symbols in such a text. That is enough for an INSERT whose rows
+/// fill the largest undo record.
+pub const MAX_SQL_TOKENS: usize = 8 * 1024 * 1024;
+
+/// The same for a statement that writes or locks, without an INSERT's rows of constants and parameters.
+/// Each takes several hundred bytes in the syntax tree.
+pub const MAX_PARSED_TOKENS: usize = 1024 * 1024;
 
 /// Maximum number of parts of one expression, such as names, constants and operators. Each part can
 /// make the syntax tree one level deeper.

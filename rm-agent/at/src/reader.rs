@@ -10,7 +10,7 @@ use sqlparser::{
 
 use super::{
     statement::Unsupported,
-    token::{LexError, Token, TokenKind, is_keyword_at, tokens_of},
+    token::{LexError, Token, TokenKind, is_keyword_at, tokens_of, too_many_tokens},
 };
 use crate::{
     advice::{how_to_publish, is_for_proxy},
@@ -79,8 +79,46 @@ impl<'a, D: Dialect> Reader<'a, D> {
         (from..self.tokens.len()).find(|&i| self.tokens[i].depth == 0 && self.word_at(i, word))
     }
 
-    /// The syntax tree of a text that contains one statement.
+    /// The tokens between the brackets of each row of an INSERT that has only constants and parameters.
+    fn constant_rows(&self) -> Vec<&[Token]> {
+        let is_insert = self.word_at(0, "INSERT") || self.word_at(0, "REPLACE");
+        let Some(values) = self.find(1, "VALUES").filter(|_| is_insert) else {
+            return Vec::new();
+        };
+        let is_constant = |token: &Token| match token.kind {
+            TokenKind::Number | TokenKind::Text | TokenKind::Parameter => true,
+            TokenKind::Symbol(symbol) => matches!(symbol, ',' | '-'),
+            TokenKind::Word => {
+                let mut words = ["NULL", "DEFAULT", "TRUE", "FALSE"].into_iter();
+                words.any(|word| token.is_word(self.sql, word))
+            }
+            TokenKind::QuotedIdentifier => false,
+        };
+        let rest = &self.tokens[values + 1..];
+        let ends_rows = |token: &Token| token.depth == 0 && token.kind == TokenKind::Word;
+        let rows = rest.split(ends_rows).next().unwrap_or_default();
+        let rows = rows.split(|token| token.depth == 0);
+        Vec::from_iter(rows.filter(|row| row.len() > 1 && row.iter().all(is_constant)))
+    }
+
+    /// The syntax tree of the statement. `text` is its text, in which only the tokens of an INSERT must
+    /// have kept their positions. A row of constants gets a single value, because it tells nothing.
     pub(crate) fn tree_of(&self, text: &str) -> Result<Statement, Unsupported> {
+        let (mut abridged, mut copied, mut count) = (String::new(), 0, self.tokens.len());
+        let is_in_text = |row: &&[Token]| row[row.len() - 1].span.end <= text.len();
+        for row in self.constant_rows().into_iter().take_while(is_in_text) {
+            abridged.extend([&text[copied..row[0].span.start], "0"]);
+            copied = row[row.len() - 1].span.end;
+            count -= row.len() - 1;
+        }
+        if count > limits::MAX_PARSED_TOKENS {
+            return Err(too_many_tokens(limits::MAX_PARSED_TOKENS));
+        }
+        self.whole_tree_of(&(abridged + &text[copied..]))
+    }
+
+    /// The syntax tree of a text that contains one statement, with all its values.
+    pub(crate) fn whole_tree_of(&self, text: &str) -> Result<Statement, Unsupported> {
         let mut statements = Parser::parse_sql(&self.dialect, text).map_err(|error| {
             Unsupported::new(
                 format!("the agent cannot parse it ({error})"),

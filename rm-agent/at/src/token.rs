@@ -78,15 +78,15 @@ pub(crate) fn tokens_of<'a, T>(
     }
     let tokens = tokenize(sql)?;
     if tokens.len() > limits::MAX_SQL_TOKENS {
-        return Err(too_many_tokens());
+        return Err(too_many_tokens(limits::MAX_SQL_TOKENS));
     }
     Ok(tokens)
 }
 
-/// The refusal of a text above [`limits::MAX_SQL_TOKENS`].
-pub fn too_many_tokens() -> Unsupported {
+/// The refusal of a text with more tokens than this.
+pub fn too_many_tokens(limit: usize) -> Unsupported {
     Unsupported::new(
-        format!("its text has over {} tokens", limits::MAX_SQL_TOKENS),
+        format!("its text has over {limit} tokens"),
         "split it into several statements",
     )
 }

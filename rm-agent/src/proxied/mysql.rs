@@ -61,7 +61,9 @@ pub fn scan<'a>(
         }
     });
     match scanned {
-        Ok(()) if count > limits::MAX_SQL_TOKENS => Err(refusal(too_many_tokens())),
+        Ok(()) if count > limits::MAX_SQL_TOKENS => {
+            Err(refusal(too_many_tokens(limits::MAX_SQL_TOKENS)))
+        }
         scanned => scanned.map_err(refusal),
     }
 }

@@ -33,7 +33,8 @@ pub fn split(sql: &str) -> Option<Vec<&str>> {
 /// Returns the syntax tree of a statement that [`analyse`] accepts.
 pub(crate) fn parse(sql: &str) -> Option<Statement> {
     let reader = Reader::new(sql, tokenize, PostgreSqlDialect {}).ok()??;
-    reader.tree(&reader.locking_clauses().ok()?).ok()
+    let text = reader.parsable(&reader.locking_clauses().ok()?);
+    reader.whole_tree_of(&text).ok()
 }
 
 /// Analyzes one statement.
@@ -86,7 +87,7 @@ impl Reader<'_> {
 
     fn parsed(&self) -> Result<Analysis, Unsupported> {
         let locks = self.locking_clauses()?;
-        let statement = self.tree(&locks)?;
+        let statement = self.tree_of(&self.parsable(&locks))?;
         let uses = inspect(&statement)?;
         match &statement {
             Statement::Insert(insert) => self.insert(insert, uses),
@@ -106,9 +107,8 @@ impl Reader<'_> {
         }
     }
 
-    fn tree(&self, locks: &[LockingClause]) -> Result<Statement, Unsupported> {
-        let text = blank(self.sql, self.end(), &self.spans_to_blank(locks));
-        self.tree_of(&text)
+    fn parsable(&self, locks: &[LockingClause]) -> String {
+        blank(self.sql, self.end(), &self.spans_to_blank(locks))
     }
 
     /// Returns the spans to hide from the parser because it does not fully support them: locking

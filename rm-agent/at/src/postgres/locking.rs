@@ -150,13 +150,13 @@ fn lock_advice(part: &str) -> Unsupported {
     )
 }
 
-/// Returns `sql[..end]` with each of `parts` replaced by a space. The parts must be sorted.
+/// Returns `sql[..end]` with each of `parts` replaced by as many spaces. The parts must be sorted.
 pub(crate) fn blank(sql: &str, end: usize, parts: &[Range<usize>]) -> String {
     let mut text = String::with_capacity(end);
     let mut from = 0;
     for part in parts {
         text.push_str(&sql[from..part.start]);
-        text.push(' ');
+        text.push_str(&" ".repeat(part.len()));
         from = part.end;
     }
     text.push_str(&sql[from..end]);
