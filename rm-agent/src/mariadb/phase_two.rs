@@ -13,6 +13,7 @@ mod renamed;
 mod report;
 mod rows;
 mod table;
+mod together;
 mod write;
 mod xa;
 

@@ -227,6 +227,21 @@ async fn apply_several(
             Err(failure) => return (0, Some(failure)),
         }
     }
+    let table = &tables[first.table];
+    if let Some((sql, count)) = table.restore_together(steps) {
+        let sql = sqlx::AssertSqlSafe(keys.apply_to(&sql));
+        match connection.execute(sqlx::raw_sql(sql)).await {
+            Ok(done) => {
+                let failure = table.changed_exactly(count, done.rows_affected()).err();
+                return (if failure.is_none() { count } else { 0 }, failure);
+            }
+            Err(error) => match Failure::from(error) {
+                // The statement has had no effect. One for each row shows which is in the way.
+                Failure::Obstructed(_) => {}
+                failure @ Failure::Final(_) => return (0, Some(failure)),
+            },
+        }
+    }
     let mut message = String::new();
     let mut sent = 0;
     // Stay far below the usual `max_allowed_packet`. The server closes the connection if it is
@@ -251,7 +266,7 @@ async fn apply_several(
             Ok(None) => 0,
             Err(error) => return (count, Some(error.into())),
         };
-        if let Err(failure) = tables[step.table].changed_one(done) {
+        if let Err(failure) = tables[step.table].changed_exactly(1, done) {
             return (count, Some(failure));
         }
     }
@@ -329,15 +344,19 @@ impl CurrentTable {
         keys: ForeignKeys,
     ) -> Result<(), Failure> {
         let statement = Statement::own(keys.apply_to(&sql), values.into_arguments());
-        self.changed_one(connection.execute(statement).await?.rows_affected())
+        self.changed_exactly(1, connection.execute(statement).await?.rows_affected())
     }
 
-    fn changed_one(&self, rows: u64) -> Result<(), Failure> {
-        if rows == 1 {
+    fn changed_exactly(&self, expected: usize, rows: u64) -> Result<(), Failure> {
+        if rows == expected as u64 {
             return Ok(());
         }
+        let expected = match expected {
+            1 => "one row".to_owned(),
+            several => format!("{several} rows"),
+        };
         Err(PhaseTwoError::stuck(format!(
-            "undoing one row of {} changed {rows} rows; restore them manually, then repair \
+            "undoing {expected} of {} changed {rows} rows; restore them manually, then repair \
              with accept",
             self.name
         ))

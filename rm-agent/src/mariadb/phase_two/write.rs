@@ -49,7 +49,7 @@ pub(super) enum Values {
 
 impl Values {
     /// Adds a value, and returns its placeholder or literal.
-    fn add(&mut self, type_oid: u32, value: &Value) -> Result<String, sqlx::Error> {
+    pub(super) fn add(&mut self, type_oid: u32, value: &Value) -> Result<String, sqlx::Error> {
         match self {
             Self::Bound(arguments) => {
                 images::bind(arguments, type_oid, value)?;
@@ -159,7 +159,11 @@ impl CurrentTable {
     }
 
     /// The condition that selects the row with this image's key.
-    fn is_row(&self, image: &RowImage, values: &mut Values) -> Result<String, sqlx::Error> {
+    pub(super) fn is_row(
+        &self,
+        image: &RowImage,
+        values: &mut Values,
+    ) -> Result<String, sqlx::Error> {
         let mut condition = String::new();
         for &position in &self.table().key {
             let column = &self.table().columns[position];
