@@ -28,6 +28,9 @@ pub const MAX_REMEMBERED_STATEMENTS: usize = 2_000;
 /// to twice as many.
 pub const MAX_REMEMBERED_READERS: usize = 50_000;
 
+/// From how many remembered readers on the coordinator is asked which of them have ended.
+pub(crate) const READERS_BEFORE_ASKING: usize = 500;
+
 /// Capacity of a pool's metadata cache, in tables. When the cache is full, it is emptied.
 pub const MAX_REMEMBERED_TABLES: usize = 2_000;
 
@@ -102,6 +105,23 @@ pub(crate) const ELECTION_PATIENCE: Duration = Duration::from_secs(3);
 /// The most rows of an ordinary write whose given keys the database converts to lock keys. The query
 /// has a SELECT for each.
 pub(crate) const MAX_NAMED_ROWS: usize = 1_000;
+
+/// On MariaDB and MySQL, the most rows of an ordinary UPDATE or DELETE whose keys are compared with the
+/// undecided ones. A larger write waits for all undecided writers of its table.
+pub(crate) const MAX_ORDINARY_ROWS: usize = 100_000;
+
+/// With more open undo records than this, an ordinary write asks the coordinator about its rows, which
+/// then takes less time than reading the records.
+pub(crate) const CROWD: usize = 250;
+
+/// How long it waits for that answer before it reads the records after all.
+pub(crate) const CROWD_PATIENCE: Duration = Duration::from_millis(200);
+
+/// How many ordinary writes there are at least between two counts of the open undo records on PostgreSQL.
+pub(crate) const CROWD_COUNT_WRITES: u32 = 16;
+
+/// How long a count of the open undo records is relied on. That affects only the speed.
+pub(crate) const CROWD_COUNT_KEPT: Duration = Duration::from_secs(2);
 
 /// Maximum number of a table's undecided rows that SKIP LOCKED passes over. The statement lists
 /// their keys, and must fit into the 16 MiB that MariaDB accepts by default.

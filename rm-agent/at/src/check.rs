@@ -58,3 +58,24 @@ pub(crate) fn check_not_cascaded(
             })
         })
 }
+
+/// Fails if an image lacks a value that the undo record needs. Whoever leaves values out has then
+/// relied on another definition of the table.
+pub(crate) fn check_complete(
+    table: &Table,
+    before: Option<&RowImage>,
+    after: Option<&RowImage>,
+    is_narrow: bool,
+) -> Result<(), Error> {
+    let is_complete = match (before, after) {
+        (Some(before), Some(after)) if is_narrow => {
+            before.left_out().eq(after.left_out()) && !before.left_out().any(|it| table.needs(it))
+        }
+        _ => (before.into_iter().chain(after)).all(|image| image.left_out().next().is_none()),
+    };
+    is_complete
+        .then_some(())
+        .ok_or_else(|| Error::TableChanged {
+            table: table.display_name(),
+        })
+}

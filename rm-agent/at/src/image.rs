@@ -8,6 +8,21 @@ use crate::limits;
 /// One column's value; `None` is NULL.
 pub type Value = Option<Bytes>;
 
+/// What an image holds in place of a value that was not read, because the change leaves it alone or
+/// because only the row's keys are needed. Its address tells it from a real value.
+static LEFT_OUT: [u8; 18] = *b"\xffaccede: left out\xff";
+
+/// The type of a captured field whose value was left out.
+const LEFT_OUT_TYPE: u32 = 0;
+
+pub fn left_out() -> Value {
+    Some(Bytes::from_static(&LEFT_OUT))
+}
+
+pub fn is_left_out(value: &Value) -> bool {
+    (value.as_ref()).is_some_and(|bytes| std::ptr::eq(&bytes[..], &LEFT_OUT[..]))
+}
+
 /// A snapshot of a row: one value per column in table order, followed by the values that the
 /// database computed for row locks.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -88,12 +103,47 @@ fn take_i32(record: &Bytes, at: &mut usize) -> Result<i32, ImageError> {
     ))
 }
 
+/// A query that [leaves out](Table::left_out) columns returns their types instead, and then that of what
+/// follows the last column. Checks these, and gives the fields the form that the capture would.
+fn remove_type_checks(table: &Table, fields: &mut Vec<(u32, Value)>) -> Result<(), ImageError> {
+    const VOID: u32 = 2278;
+    let end = table.columns.len();
+    let types = (table.left_out.iter()).map(|&column| (column, table.columns[column].type_oid));
+    for (column, expected) in types.chain([(end, VOID)]) {
+        match fields.get_mut(1 + column) {
+            Some(field) if field.1.as_deref() == Some(&expected.to_be_bytes()) => {
+                *field = (LEFT_OUT_TYPE, None);
+            }
+            _ => return Err(ImageError::ColumnsChanged),
+        }
+    }
+    fields.remove(1 + end);
+    Ok(())
+}
+
 impl RowImage {
+    /// The positions of the values that were [left out](left_out).
+    pub fn left_out(&self) -> impl Iterator<Item = usize> {
+        (0..self.values.len()).filter(|&position| is_left_out(&self.values[position]))
+    }
+
+    /// Takes the values that were left out from `other`, an image of the same row.
+    pub fn complete_from(&mut self, other: &Self) {
+        for (value, known) in self.values.iter_mut().zip(&other.values) {
+            if is_left_out(value) {
+                value.clone_from(known);
+            }
+        }
+    }
+
     /// Decodes the record that a rewritten statement returns for a row: its `tableoid`, all
     /// columns, the text forms of some columns, the values computed for lock keys, and a flag that
     /// says whether other sessions would read the text forms the same way.
     pub fn decode(table: &Table, record: &[u8]) -> Result<Self, ImageError> {
         let mut fields = split_record(record)?;
+        if !table.left_out.is_empty() {
+            remove_type_checks(table, &mut fields)?;
+        }
         let texts = table.columns.iter().filter(|c| c.as_text).count();
         let style = usize::from(texts > 0);
         let computed = table.computed.len();
@@ -113,6 +163,10 @@ impl RowImage {
         }
         let mut values = Vec::with_capacity(table.columns.len() + computed.len());
         for (column, (type_oid, value)) in table.columns.iter().zip(fields) {
+            if type_oid == LEFT_OUT_TYPE {
+                values.push(left_out());
+                continue;
+            }
             if type_oid != column.type_oid {
                 return Err(ImageError::ColumnsChanged);
             }

@@ -29,14 +29,18 @@ pub(crate) fn record(table: &Table, rows: Vec<SlimRow>, narrow: bool) -> Vec<Und
     if changed.iter().all(has_all) {
         parts.push((columns, changed));
     } else {
-        // One row changed a column whose large, unchanged value was dropped from another row's
+        // A column that is merged, or that one row changed, was dropped from another row's
         // images. They cannot share a column list, so group the rows by their dropped columns.
         let mut alike: BTreeMap<Vec<usize>, Vec<SlimRow>> = BTreeMap::new();
         for row in changed {
             alike.entry(row.left_out.clone()).or_default().push(row);
         }
         let alike = alike.into_values();
-        parts.extend(alike.map(|rows| (kept(table, &rows), rows)));
+        parts.extend(alike.map(|rows| {
+            let mut columns = kept(table, &rows);
+            columns.retain(|column| !rows[0].left_out.contains(column));
+            (columns, rows)
+        }));
     }
     let parts = parts.into_iter().filter(|(_, rows)| !rows.is_empty());
     parts
@@ -48,7 +52,7 @@ pub(crate) fn record(table: &Table, rows: Vec<SlimRow>, narrow: bool) -> Vec<Und
 }
 
 /// The columns that an undo record holds for every row, whether or not they changed.
-pub(crate) fn always_kept(table: &Table) -> BTreeSet<usize> {
+fn always_kept(table: &Table) -> BTreeSet<usize> {
     let unique = table.unique.iter().flat_map(|index| &index.columns);
     let known_by = table.key.iter().chain(unique).chain(&table.recorded);
     let is_column = |position: &usize| *position < table.columns.len();

@@ -4,7 +4,11 @@
 //! and should take no more in memory. If a later change in the branch needs a dropped value, that
 //! change's own image supplies it, because nothing has modified it in between.
 
-use super::{codec::UndoRow, image::RowImage, narrow, table::Table};
+use super::{
+    codec::UndoRow,
+    image::{RowImage, is_left_out},
+    table::Table,
+};
 
 /// Minimum size of a value that is worth dropping, in bytes.
 const LARGE: usize = 1024;
@@ -25,14 +29,16 @@ impl SlimRow {
         }
     }
 
-    /// Puts the large values that were dropped back into the row's images, taking them from `now`,
-    /// a complete image of the row.
-    pub(crate) fn fill(&mut self, now: Option<&RowImage>) {
+    /// Lets the row's images and those of its next change supply each other's missing values.
+    pub(crate) fn fill(&mut self, before: &mut Option<RowImage>, after: &mut Option<RowImage>) {
         let left_out = std::mem::take(&mut self.left_out);
-        if let Some(now) = now {
-            self.set(&left_out, |image, column| {
-                image.values[column].clone_from(&now.values[column]);
-            });
+        let Some(now) = before else { return };
+        self.set(&left_out, |image, column| {
+            image.values[column].clone_from(&now.values[column]);
+        });
+        if let Some(known) = &self.row.after {
+            now.complete_from(known);
+            after.iter_mut().for_each(|it| it.complete_from(known));
         }
     }
 
@@ -45,19 +51,14 @@ impl SlimRow {
         let states = || row.history.iter().flat_map(|history| &history.states);
         let large = (0..table.columns.len()).filter(|&column| {
             let value = &before.values[column];
-            value.as_ref().is_some_and(|value| value.len() >= LARGE)
+            let is_large = value.as_ref().is_some_and(|value| value.len() >= LARGE);
+            (is_left_out(value) || is_large && !table.always_records(column))
                 && after.values[column] == *value
                 && states()
                     .filter_map(|state| state.image.as_ref())
                     .all(|image| image.values[column] == *value)
         });
-        let large: Vec<usize> = large.collect();
-        if large.is_empty() {
-            return;
-        }
-        let always = narrow::always_kept(table);
-        let left_out = large.into_iter().filter(|column| !always.contains(column));
-        self.leave(left_out.collect());
+        self.leave(large.collect());
     }
 
     /// Sets these columns to NULL in all of the row's images, and remembers them as dropped.

@@ -149,6 +149,8 @@ pub struct Table {
     pub outgoing: Vec<OutgoingKey>,
     /// Columns that undo records always hold, in addition to those of `key` and `unique`.
     pub recorded: Vec<usize>,
+    /// Columns that a query for images does not read. See [`leaving_out`](Self::leaving_out).
+    pub left_out: Vec<usize>,
     /// On MariaDB and MySQL, `key` is the index named PRIMARY, not a unique index that replaces it.
     pub has_primary_index: bool,
     /// On MariaDB and MySQL, the part of the table that makes changes exact only in UTC.
@@ -177,6 +179,34 @@ impl Table {
             key: (0..self.key.len()).collect(),
             ..Self::default()
         }
+    }
+
+    /// Whether lock keys or an undo need a column's value even if it does not change.
+    pub(crate) fn needs(&self, column: usize) -> bool {
+        let unique = self.unique.iter().flat_map(|index| &index.columns);
+        let references = self.outgoing.iter().flat_map(|key| &key.columns);
+        let mut needed = (self.key.iter().chain(&self.recorded)).chain(unique.chain(references));
+        needed.any(|&position| position == column)
+    }
+
+    /// Whether an undo record should have a column even if it does not change.
+    pub(crate) fn always_records(&self, column: usize) -> bool {
+        self.needs(column) || self.columns[column].merges
+    }
+
+    /// The table for a query whose images lack the values of these columns, unless it
+    /// always records them. Such images do for a change that leaves the columns and the primary
+    /// key alone, and for finding the lock keys of a row that is inserted, deleted or locked.
+    #[must_use]
+    pub fn leaving_out(self: &Arc<Self>, columns: impl Iterator<Item = usize>) -> Arc<Self> {
+        let left_out = Vec::from_iter(columns.filter(|&column| !self.always_records(column)));
+        if left_out.is_empty() {
+            return Arc::clone(self);
+        }
+        Arc::new(Self {
+            left_out,
+            ..Self::clone(self)
+        })
     }
 
     /// Finds a foreign key whose ON UPDATE action cascades from a column for which `changed` is

@@ -7,7 +7,7 @@ use std::{collections::BTreeMap, sync::Arc};
 pub use self::journal::Mark;
 use self::journal::{Entry, Previous};
 use super::{
-    check::{check_not_cascaded, check_update},
+    check::{check_complete, check_not_cascaded, check_update},
     codec::{UndoRecord, UndoRow},
     escrow::{self, Bounds, Delta},
     image::RowImage,
@@ -250,10 +250,11 @@ impl Changes {
     fn add(
         &mut self,
         table: &Arc<Table>,
-        before: Option<RowImage>,
-        after: Option<RowImage>,
+        mut before: Option<RowImage>,
+        mut after: Option<RowImage>,
         escrow: bool,
     ) -> Result<(), Error> {
+        check_complete(table, before.as_ref(), after.as_ref(), self.narrow)?;
         self.order += 1;
         let order = self.order;
         let position = self.position(table)?;
@@ -293,7 +294,7 @@ impl Changes {
                 let slim = entry.into_mut();
                 self.bytes = self.bytes.saturating_sub(slim.size());
                 let was_as_before = slim.row.before == slim.row.after;
-                slim.fill(before.as_ref());
+                slim.fill(&mut before, &mut after);
                 let row = &mut slim.row;
                 // An inserted row keeps the sequence number of its insert, so that the undo deletes
                 // it after all rows that referenced it later.

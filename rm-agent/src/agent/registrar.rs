@@ -3,7 +3,7 @@
 
 mod hold;
 mod request;
-mod settled;
+mod standing;
 
 pub(super) use request::refused;
 
@@ -19,6 +19,7 @@ use accede_proto::{
     v1::{
         self, BranchBlocked, BranchDone, BranchDoomed, CheckRowLocks, EscrowRowLock, Mode,
         RegisterBranch, branch_event::Body as EventBody, branch_request::Body as RequestBody,
+        standing::State,
     },
 };
 use bytes::Bytes;
@@ -244,7 +245,22 @@ impl Registrar for SessionRegistrar {
     }
 
     fn settled<'a>(&'a self, resource: &'a str, xids: &'a [Xid]) -> BoxFuture<'a, Vec<Xid>> {
-        Box::pin(self.ask_settled(resource, xids))
+        // A transaction that the coordinator does not know holds no row locks either.
+        let states = &[State::Committing, State::Forgotten, State::NeverBegun];
+        Box::pin(self.select_by_state(resource, xids, states))
+    }
+
+    fn ended<'a>(&'a self, resource: &'a str, xids: &'a [Xid]) -> BoxFuture<'a, Vec<Xid>> {
+        let states = &[State::Committing, State::RollingBack, State::Forgotten];
+        Box::pin(self.select_by_state(resource, xids, states))
+    }
+
+    fn writers<'a>(
+        &'a self,
+        resource: &'a str,
+        tables: Vec<String>,
+    ) -> BoxFuture<'a, Option<Vec<u64>>> {
+        Box::pin(self.ask_writers(resource, tables))
     }
 
     fn is_connected(&self) -> bool {

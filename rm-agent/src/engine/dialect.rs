@@ -458,6 +458,9 @@ pub(crate) trait Dialect: Poolable + Driver {
         statement: &'c Statement<Self>,
     ) -> BoxFuture<'c, Result<Option<Vec<Step<Self>>>, Failed>>;
 
+    /// Starts to count the open undo records for the pool's [crowd](super::pool::crowd).
+    fn count_open_records(_: &AtPool<Self>) {}
+
     /// Whether an undo record may have one of these rows, so that the coordinator must be asked.
     fn may_be_undecided<'c>(
         _: &'c AtPool<Self>,

@@ -4,6 +4,7 @@ pub(crate) mod admission;
 pub(crate) mod builder;
 pub(crate) mod cache;
 pub(crate) mod connection;
+pub(crate) mod crowd;
 mod outage;
 mod plain;
 pub(crate) mod replaceable;
@@ -43,6 +44,7 @@ use super::{
         builder::{AtPoolBuilder, Connections, Rotation},
         cache::ConnectionCache,
         connection::PooledConnection,
+        crowd::Crowd,
         outage::Outage,
         retirement::Retirement,
     },
@@ -89,6 +91,7 @@ struct Inner<DB: Dialect> {
     /// The permits for [`AtPool::admit_request`].
     requests: Arc<Semaphore>,
     outage: Outage,
+    crowd: Crowd,
     /// Wakes the relay when this process writes a message, so that it need not wait for its next
     /// poll.
     written: Notify,
@@ -147,6 +150,7 @@ impl<DB: Dialect> AtPool<DB> {
         let inner = Inner {
             resource,
             requests: requests::permits(connections.application.pool()),
+            crowd: Crowd::default(),
             outage: Outage::new(connections.application.pool()),
             connection_cache: connections.application,
             step_cache: connections.steps,

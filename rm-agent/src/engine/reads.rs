@@ -9,7 +9,10 @@ pub(crate) mod sources;
 
 use std::{
     collections::{BTreeSet, HashMap, HashSet},
-    sync::Arc,
+    sync::{
+        Arc,
+        atomic::{AtomicIsize, Ordering::Relaxed},
+    },
     time::Instant,
 };
 
@@ -18,7 +21,7 @@ use parking_lot::Mutex;
 use sqlx::SqlStr;
 
 use self::sources::{Locks, Record, Source, Sources, Undo};
-use super::planning::metadata_cache::MetadataCache;
+use super::{AtPool, dialect::Dialect, planning::metadata_cache::MetadataCache};
 use crate::{
     at::{access::Names, lock_key::hash},
     clock,
@@ -90,11 +93,13 @@ struct Reader {
 }
 
 /// The reads of the global transactions that have used a pool most recently. The agent does not
-/// learn when a transaction ends, so it keeps two generations and drops the older when the newer is
-/// full.
+/// learn when a transaction ends, so it [asks](AtPool::forget_ended_readers) from time to time. In case
+/// that frees too little, it keeps two generations and drops the older when the newer is full.
 #[derive(Debug)]
 pub(crate) struct Reads {
     readers: Mutex<[HashMap<Xid, Reader>; 2]>,
+    /// How many more readers may be added before the coordinator is asked about all of them.
+    until_asking: AtomicIsize,
     /// Lets the readers share the memory of their names.
     names: Mutex<HashSet<Names>>,
     /// Whether names hide further tables, as those of views and functions do.
@@ -105,6 +110,7 @@ impl Default for Reads {
     fn default() -> Self {
         Self {
             readers: Mutex::default(),
+            until_asking: AtomicIsize::new(limits::READERS_BEFORE_ASKING.cast_signed()),
             names: Mutex::default(),
             hiding: MetadataCache::new(limits::MAX_REMEMBERED_STATEMENTS),
         }
@@ -136,6 +142,7 @@ impl Reads {
         if newer.len() >= limits::MAX_REMEMBERED_READERS {
             *older = std::mem::take(newer);
         }
+        self.until_asking.fetch_sub(known.is_none().into(), Relaxed);
         let reader = match known {
             None => Reader {
                 first: snapshot.clone(),
@@ -323,6 +330,30 @@ impl Reads {
                 .zip((!keys.is_empty()).then_some(keys))
         };
         groups.into_iter().filter_map(check).collect()
+    }
+}
+
+impl<DB: Dialect> AtPool<DB> {
+    /// Forgets the reads of the transactions that have ended, in the background, whenever the number of
+    /// readers has doubled. Each is thus asked about only a few times.
+    pub(crate) fn forget_ended_readers(&self) {
+        let postpone = |left: isize| (left <= 0).then_some(isize::MAX);
+        let until_asking = &self.first_reads().until_asking;
+        if until_asking.try_update(Relaxed, Relaxed, postpone).is_err() {
+            return;
+        }
+        let pool = self.clone();
+        tokio::spawn(async move {
+            let reads = pool.first_reads();
+            let xids = Vec::from_iter(reads.readers.lock().iter().flatten().map(|(xid, _)| *xid));
+            let ended = pool.registrar().ended(pool.resource(), &xids).await;
+            for generation in &mut *reads.readers.lock() {
+                ended.iter().for_each(|xid| drop(generation.remove(xid)));
+                generation.shrink_to_fit();
+            }
+            let next = (xids.len() - ended.len()).max(limits::READERS_BEFORE_ASKING);
+            reads.until_asking.store(next.cast_signed(), Relaxed);
+        });
     }
 }
 

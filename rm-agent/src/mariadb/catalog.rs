@@ -12,6 +12,7 @@ pub(super) mod views;
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
+    time::Duration,
 };
 
 use sqlx::{MySqlConnection, Row as _, mysql::MySqlRow};
@@ -100,6 +101,8 @@ pub(super) struct FoundTable {
     pub(super) schema: String,
     name: String,
     obstacle: Option<Obstacle>,
+    /// It was created, or last rebuilt, at least this long ago.
+    pub(super) age: Duration,
 }
 
 /// Looks a table up; `None` if there is none of that name.
@@ -109,7 +112,8 @@ pub(super) async fn find_table(
 ) -> Result<Option<FoundTable>, sqlx::Error> {
     let found = query(
         "SELECT TABLE_SCHEMA, TABLE_NAME, TABLE_TYPE, ENGINE,
-                CAST(@@lower_case_table_names AS SIGNED), DATABASE()
+                CAST(@@lower_case_table_names AS SIGNED), DATABASE(),
+                CAST(TIMESTAMPDIFF(SECOND, CREATE_TIME, NOW()) AS SIGNED)
          FROM information_schema.TABLES
          WHERE TABLE_SCHEMA = COALESCE(?, DATABASE()) AND TABLE_NAME = ?",
     )
@@ -123,7 +127,10 @@ pub(super) async fn find_table(
     if exact == 0 && table_name != name.name {
         return Ok(None);
     }
+    // The catalog has only whole seconds.
+    let seconds = found.try_get::<Option<i64>, _>(6)?.unwrap_or(0) - 1;
     Ok(Some(FoundTable {
+        age: Duration::from_secs(seconds.try_into().unwrap_or(0)),
         schema,
         name: table_name,
         obstacle: table_obstacle(name, &found)?,

@@ -34,10 +34,10 @@ use crate::{
         image::{RowImage, Value},
         mysql::{NO_LIMIT, quote_qualified, statement::Write},
         statement::WriteKind,
-        table::Table,
+        table::{Table, is_same_column},
         undo::Changes,
     },
-    engine::transaction::cascade,
+    engine::{planning::allowed::Allowed, transaction::cascade},
     error::Error,
 };
 
@@ -46,6 +46,8 @@ use crate::{
 pub(crate) struct ChangePlan {
     kind: WriteKind,
     pub(super) table: Arc<Table>,
+    /// The table as the images show it.
+    imaged: Arc<Table>,
     /// The view that the statement names, if it does not name the table.
     pub(super) view: Option<Arc<SimpleView>>,
     search: SearchPlan,
@@ -75,6 +77,7 @@ impl ChangePlan {
         view: Option<Arc<SimpleView>>,
         cascade: Option<Cascade>,
         has_view: bool,
+        allowed: &Allowed,
     ) -> Result<Self, Error> {
         if write.joins && write.returning.is_some() {
             return Err(refuse(
@@ -95,11 +98,17 @@ impl ChangePlan {
             None => text.by_keys(&quote_qualified(&table.schema, &table.name)),
         };
         let keeps_joins = write.joins && write.kind == WriteKind::Update;
+        let imaged = if allowed.full_images || view.is_some() {
+            Arc::clone(table)
+        } else {
+            without_untouched(write, info)
+        };
         Ok(Self {
             kind: write.kind,
             table: Arc::clone(table),
             view,
-            search: SearchPlan::new(&text, info, views)?,
+            search: SearchPlan::new(&text, &imaged, info.server, views)?,
+            imaged,
             writing,
             reference: keeps_joins.then(|| write.reference.clone()),
             returns: write.returning.is_some(),
@@ -197,7 +206,7 @@ impl ChangePlan {
         statement: &Statement,
         rows: &[RowImage],
     ) -> Result<(BTreeMap<Vec<Value>, RowImage>, bool), sqlx::Error> {
-        let table = &self.table;
+        let table = &self.imaged;
         let equal = match &self.adds_only {
             Some(equal) if !equal.is_empty() => equal,
             adds_only => {
@@ -275,6 +284,34 @@ impl ChangePlan {
         }
         Ok(())
     }
+}
+
+/// The table without the large columns that a statement certainly leaves alone.
+fn without_untouched(write: &Write, info: &TableInfo) -> Arc<Table> {
+    let table = &info.table;
+    let is_assigned = |&position: &usize| {
+        let mut assigned = write.assigned.iter();
+        assigned.any(|name| is_same_column(name, &table.columns[position].name))
+    };
+    // An undo deletes and inserts a row whose key has changed.
+    let may_move = |position: &usize| {
+        is_assigned(position)
+            || table.columns[*position].generated
+            || info.set_on_update.contains(position)
+    };
+    if write.kind != WriteKind::Update
+        || !info.triggers.is_empty()
+        || table.key.iter().any(may_move)
+    {
+        return Arc::clone(table);
+    }
+    let is_large = |&position: &usize| {
+        let column = &table.columns[position];
+        let mut names = ["text", "blob"].into_iter();
+        images::may_be_large(column) || names.any(|name| column.type_name.starts_with(name))
+    };
+    let large = (0..table.columns.len()).filter(is_large);
+    table.leaving_out(large.filter(|position| !is_assigned(position)))
 }
 
 fn adds_only(write: &Write, table: &Table) -> Option<Vec<(usize, usize)>> {

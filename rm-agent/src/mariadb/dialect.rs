@@ -240,6 +240,10 @@ impl Dialect for MySql {
         Box::pin(connection.run_unplanned(statement))
     }
 
+    fn count_open_records(pool: &AtPool) {
+        tokio::spawn(pool.clone().count_open_records());
+    }
+
     fn may_be_undecided<'c>(
         pool: &'c AtPool,
         branch: &'c Branch,

@@ -8,7 +8,7 @@ use sqlx::{
 
 use crate::{
     at::{
-        image::{RowImage, Value},
+        image::{RowImage, Value, left_out},
         mysql::{quote, types::Class},
         table::{Column, Table},
     },
@@ -41,11 +41,14 @@ pub(super) fn outputs(table: &Table) -> Vec<String> {
 /// Like [`outputs`], for a query in which other tables have columns of the same names. `reference`
 /// is the quoted name by which the statement refers to the table.
 pub(super) fn outputs_as(table: &Table, reference: Option<&str>) -> Vec<String> {
-    let mut outputs: Vec<String> = table
-        .columns
-        .iter()
-        .map(|column| output(column, reference))
-        .collect();
+    let output = |(position, column)| {
+        if table.left_out.contains(&position) {
+            "NULL".to_owned()
+        } else {
+            output(column, reference)
+        }
+    };
+    let mut outputs = Vec::from_iter(table.columns.iter().enumerate().map(output));
     outputs.extend(guard(table, reference));
     outputs
 }
@@ -102,11 +105,15 @@ fn guard(table: &Table, reference: Option<&str>) -> Option<String> {
     Some(format!("IF({IS_UTC}, {size}, '2')"))
 }
 
+/// The columns that an image reads, and whose values may be too large for it.
+fn guarded(table: &Table) -> impl Iterator<Item = &Column> {
+    let read = (0..table.columns.len()).filter(|position| !table.left_out.contains(position));
+    let columns = read.map(|position| &table.columns[position]);
+    columns.filter(|column| may_be_large(column))
+}
+
 fn size_guard(table: &Table, reference: Option<&str>) -> Option<String> {
-    let sizes: Vec<String> = table
-        .columns
-        .iter()
-        .filter(|column| may_be_large(column))
+    let sizes: Vec<String> = guarded(table)
         .map(|c| {
             let name = qualified(reference, &c.name);
             format!("COALESCE(LENGTH({name}), 0) > LEAST({LARGEST_VALUE}, {SERVER_PACKET_LIMIT})")
@@ -121,7 +128,10 @@ pub(super) fn image(row: &MySqlRow, first: usize, table: &Table) -> Result<RowIm
     for index in first..first + table.columns.len() {
         values.push(value(row, index)?);
     }
-    if table.needs_utc.is_some() || table.columns.iter().any(may_be_large) {
+    for &position in &table.left_out {
+        values[position] = left_out();
+    }
+    if table.needs_utc.is_some() || guarded(table).next().is_some() {
         let guard: Option<Vec<u8>> = row.try_get_unchecked(first + table.columns.len())?;
         if let (Some(part), Some(b"2")) = (&table.needs_utc, guard.as_deref()) {
             return Err(Error::Table {

@@ -351,7 +351,7 @@ impl Planner {
                 WritePlan::Insert(InsertPlan::new(sql, write, parts, info, view, deleted)?.into())
             }
             None => WritePlan::Change(
-                ChangePlan::new(sql, write, info, view, deleted, has_view)?.into(),
+                ChangePlan::new(sql, write, info, view, deleted, has_view, &self.allowed)?.into(),
             ),
         };
         let Some(effect) = update_of(write, table) else {

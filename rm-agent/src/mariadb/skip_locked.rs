@@ -39,7 +39,8 @@ impl AtPool {
         locked: &LockedTable,
         xid: Option<Xid>,
     ) -> Result<Option<String>, sqlx::Error> {
-        let listing = self.list_open_records().await?;
+        let name = std::slice::from_ref(&locked.table.name);
+        let listing = self.list_open_records_of(name).await?;
         let mut written: Vec<(i64, &UndoTable)> = Vec::new();
         for ((writer, _), record) in listing.iter() {
             written.extend(record.tables().map(|undo| (*writer, undo)));

@@ -26,8 +26,8 @@ use crate::{
     error::Error,
 };
 
-/// The value of `kind` that `accede_capture.take_local` returns when the keys of the written rows
-/// cannot be known.
+/// The value of `kind` that `accede_capture.take_local` returns when the keys of some written
+/// rows are unknown. The content lists the hashes of their tables, if those are known.
 pub(super) const BULK: &str = "bulk";
 
 pub(super) const OUTDATED: &str = "the capture is that of an earlier version; run `accede schema capture URL` \
@@ -37,7 +37,7 @@ pub(super) const OUTDATED: &str = "the capture is that of an earlier version; ru
 pub(super) async fn is_outdated(pool: &PgPool) -> Result<bool, sqlx::Error> {
     let lacking = sqlx::raw_sql(
         "SELECT FROM pg_catalog.pg_namespace n WHERE nspname = 'accede_capture' AND NOT EXISTS (
-           SELECT FROM pg_catalog.pg_proc WHERE proname = 'pin_formats' AND pronamespace = n.oid)",
+           SELECT FROM pg_catalog.pg_proc WHERE proname = 'drop_notes' AND pronamespace = n.oid)",
     );
     Ok(!lacking.fetch_all(pool).await?.is_empty())
 }
@@ -82,14 +82,18 @@ pub(super) struct Capture {
     restore_names: String,
     /// The transaction is ordinary, so the capture refuses nothing.
     is_ordinary: bool,
+    /// The pool records full images.
+    needs_whole_rows: bool,
 }
 
 impl Capture {
     fn switch_on(&self) -> &'static str {
         if self.is_ordinary {
-            "SELECT accede_capture.start('local', NULL, false)"
+            "SELECT accede_capture.start('local', NULL, false, true)"
+        } else if self.needs_whole_rows {
+            "SELECT accede_capture.start('library', NULL, false, false)"
         } else {
-            "SELECT accede_capture.start('library', NULL, false)"
+            "SELECT accede_capture.start('library', NULL, false, true)"
         }
     }
 }
@@ -101,6 +105,7 @@ impl AtConnection {
         }
         let mut capture = Capture {
             is_ordinary: self.is_ordinary(),
+            needs_whole_rows: self.pool.full_images(),
             ..Capture::default()
         };
         let start = AssertSqlSafe(format!("{NAMES_QUERY}; {}", capture.switch_on()));
@@ -178,6 +183,7 @@ impl AtConnection {
         let Some(Capture {
             restore_names,
             is_ordinary,
+            ..
         }) = &branch.own.capture
         else {
             return Ok(());
@@ -236,6 +242,7 @@ impl AtConnection {
         branch: &mut Branch,
         rows: &[(&str, &str)],
     ) -> Result<(), Error> {
+        // The wait for the tables covers the noted rows too.
         if rows.iter().any(|(kind, _)| *kind == BULK) {
             branch.changes.mark_incomplete();
             return Ok(());

@@ -10,7 +10,7 @@ mod not_valid;
 
 use std::sync::Arc;
 
-use sqlx::{PgConnection, Row as _, postgres::PgRow};
+use sqlx::{AssertSqlSafe, PgConnection, Row as _, postgres::PgRow};
 
 use crate::{
     at::{
@@ -50,6 +50,8 @@ pub(super) struct TableInfo {
     pub(super) may_lock: bool,
     /// The capture is installed on the table.
     pub(super) has_capture: bool,
+    /// The columns whose values may be large, so that it pays not to read them.
+    pub(super) large: Vec<usize>,
     /// Enabled triggers of the application.
     pub(super) triggers: Vec<Trigger>,
     /// The functions that the table's defaults and CHECK constraints call.
@@ -62,6 +64,13 @@ pub(super) struct TableInfo {
     /// What [`versions`] returned both before and after the rest was read. `None` if that differed,
     /// or if a column has a composite type, whose changes it does not show.
     pub(super) version: Option<String>,
+}
+
+impl TableInfo {
+    /// The table for images from which only lock keys are made.
+    pub(super) fn for_keys(&self) -> Arc<Table> {
+        self.table.leaving_out(self.large.iter().copied())
+    }
 }
 
 /// A function that runs when a row is written.
@@ -86,7 +95,14 @@ pub(super) async fn versions(
     connection: &mut PgConnection,
     quoted_names: &[String],
 ) -> Result<Vec<String>, sqlx::Error> {
-    let query = sqlx::query_scalar(include_str!("catalog/versions.sql"));
+    // The subqueries hide the names, so that one cached plan serves all calls. The planner expects ten
+    // of a list, and in a large catalog without statistics it would then compile the query.
+    let names = match quoted_names {
+        [_] => "(SELECT (SELECT ($1::text[])[1]), 1)",
+        _ => "unnest((SELECT $1::text[])) WITH ORDINALITY",
+    };
+    let sql = include_str!("catalog/versions.sql").replace("{names}", names);
+    let query = sqlx::query_scalar(AssertSqlSafe(sql));
     query.bind(quoted_names).fetch_all(connection).await
 }
 
@@ -119,13 +135,17 @@ pub(super) async fn read_table(
         name: row.try_get::<String, _>(2)?.into(),
         ..Table::default()
     };
-    let mut kinds = Vec::with_capacity(columns.len());
+    let (mut kinds, mut large) = (Vec::with_capacity(columns.len()), Vec::new());
     for column in &columns {
         let kind = ValueKind::read(column, 7)?;
         if column.try_get(13)? {
             table.unreadable.push(table.columns.len());
         }
-        table.columns.push(read_column(column, &kind)?);
+        let read = read_column(column, &kind)?;
+        if column.try_get(14)? && !read.as_text {
+            large.push(table.columns.len());
+        }
+        table.columns.push(read);
         kinds.push(kind);
         if obstacle.is_none() {
             obstacle = column_obstacle(column)?;
@@ -163,6 +183,7 @@ pub(super) async fn read_table(
         may_read: row.try_get(17)?,
         may_lock: row.try_get(15)?,
         has_capture: row.try_get(16)?,
+        large,
         triggers,
         functions: json(&row, 9)?,
         is_alias: row.try_get::<&str, _>(3)? == "v"

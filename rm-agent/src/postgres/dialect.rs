@@ -213,6 +213,10 @@ impl Dialect for Postgres {
         Box::pin(async move { Ok(connection.run_unplanned(statement).await?) })
     }
 
+    fn count_open_records(pool: &AtPool) {
+        tokio::spawn(pool.clone().count_open_records());
+    }
+
     fn may_be_undecided<'c>(
         pool: &'c AtPool,
         branch: &'c Branch,

@@ -16,23 +16,24 @@ use crate::{
 pub(super) fn images(
     row: &PgRow,
     plan: &WritePlan,
+    table: &Table,
 ) -> Result<(Option<RowImage>, Option<RowImage>), sqlx::Error> {
     let mut column = row.len() - usize::from(plan.captured);
     let after = plan
         .has_after
-        .then(|| image(row, &mut column, &plan.table))
+        .then(|| image(row, &mut column, table))
         .transpose()?;
     if !plan.captured {
         let before = plan
             .has_before
-            .then(|| image(row, &mut column, &plan.table))
+            .then(|| image(row, &mut column, table))
             .transpose()?;
         return Ok((before, after));
     }
     let began: String = row.try_get(row.len() - 1)?;
     let setting: Option<String> = row.try_get(column.saturating_sub(1))?;
     let before = captured(setting.as_deref(), &began)
-        .map(|record| decode(&record, &plan.table))
+        .map(|record| decode(&record, table))
         .transpose()?;
     // A trigger may suppress the update of `ON CONFLICT DO UPDATE`. The before image saved for that
     // row is then left over, and must not be attributed to the next inserted row.

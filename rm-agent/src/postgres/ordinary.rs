@@ -9,11 +9,12 @@ use super::{
     AtConnection, AtPool, Branch, Statement, Step, codes,
     connection::Session,
     settings::Names,
-    undecided::{self, Concern},
+    undecided::{self, Concern, Unknown},
 };
 use crate::{
     at::postgres::{skim::has_word, timeouts::is_local_setting},
     engine::{
+        phase_two::finish::UNDOABLE,
         pool::connection::Poolable as _,
         transaction::keywords::{
             begins_with, is_one_of, mentions, without_leading_comments, words,
@@ -59,6 +60,18 @@ impl AtPool {
                 }
                 rows => return rows.map_err(Error::database(undecided::LOOKING)),
             }
+        }
+    }
+
+    /// Counts the open undo records, as far as that matters for a [crowd](crate::engine::pool::crowd).
+    pub(super) async fn count_open_records(self) {
+        let query = format!(
+            "SET LOCAL enable_seqscan = off; SET LOCAL enable_bitmapscan = off; SET LOCAL jit = off; \
+             SELECT FROM undo_log WHERE log_status = {UNDOABLE} LIMIT {}",
+            limits::CROWD + 1
+        );
+        if let Ok(records) = self.read_undo_log(query).await {
+            self.crowd().note_count(records.len());
         }
     }
 
@@ -116,11 +129,12 @@ impl AtPool {
         }
         let tables = Vec::from_iter(undecided::tables_of("", &locked));
         let run = |condition| self.awaited(condition, backend);
-        undecided::wait(branch, Some(&tables), run).await
+        undecided::wait(branch, Unknown::Searched(&tables), run).await
     }
 
     pub(super) async fn wait_for_all(&self, branch: &Branch) -> Result<(), Error> {
-        undecided::wait(branch, None, |condition| self.awaited(condition, None)).await
+        let run = |condition| self.awaited(condition, None);
+        undecided::wait(branch, Unknown::Written(None), run).await
     }
 
     /// Whether an ordinary transaction can tell on its own connection that no undo record has one of
@@ -132,7 +146,9 @@ impl AtPool {
         locks: &RowLocks,
     ) -> Result<bool, Error> {
         let orphans = branch.changes.orphans();
-        let sees_records = branch.is_ordinary() && matches!(branch.own.names, Names::OfSession);
+        let sees_records = branch.is_ordinary()
+            && matches!(branch.own.names, Names::OfSession)
+            && !self.is_crowded();
         let keys =
             sees_records.then(|| Concern { locks, orphans }.search_keys(limits::MAX_NAMED_ROWS));
         let Some(keys) = keys.flatten() else {

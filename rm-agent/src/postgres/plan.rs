@@ -69,6 +69,8 @@ pub(crate) enum Plan {
     Locking {
         sql: Arc<str>,
         tables: Vec<Arc<Table>>,
+        /// The same tables, as the images show them.
+        imaged: Vec<Arc<Table>>,
         wait: Wait,
         misses: Misses,
         /// See [`LockingRead::locks_only_keys`].
@@ -395,18 +397,20 @@ impl Planning<'_> {
 
     async fn locking(&mut self, sql: &str, read: &LockingRead) -> Result<Plan, Error> {
         let mut tables = Vec::with_capacity(read.tables.len());
-        let mut needs_more_privileges = false;
+        let (mut imaged, mut needs_more_privileges) = (Vec::new(), false);
         for locked in &read.tables {
             let info = self.table(&locked.table).await?;
             check_obstacle(&info)?;
             needs_more_privileges |= !info.may_read;
             tables.push(Arc::clone(&info.table));
+            imaged.push(info.for_keys());
         }
-        let references: Vec<&Table> = tables.iter().map(|table| &**table).collect();
+        let references: Vec<&Table> = imaged.iter().map(|table| &**table).collect();
         let sql = rewrite_locking(sql, read, &references).into();
         Ok(Plan::Locking {
             sql,
             tables,
+            imaged,
             wait: read.wait,
             misses: Misses::new(read.expected),
             locks_only_keys: read.locks_only_keys,

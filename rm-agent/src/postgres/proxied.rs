@@ -6,6 +6,7 @@
 
 mod answers;
 mod checkpoint;
+mod collisions;
 mod commit;
 mod duplicate;
 mod forecast;
@@ -132,6 +133,7 @@ pub struct Proxied {
     locked: locked::Locked,
     tables: tables::Tables,
     forecasts: forecast::Forecasts,
+    collisions: collisions::Collisions,
     /// The labels of the ordinary writes whose shortcut was refused lately.
     refused: pauses::Pauses,
     waits: Arc<waits::Waits>,
@@ -218,6 +220,7 @@ impl Proxied {
             locked: locked::Locked::default(),
             tables: tables::Tables::default(),
             forecasts: forecast::Forecasts::default(),
+            collisions: collisions::Collisions::default(),
             refused: pauses::Pauses::default(),
         }
     }
@@ -272,7 +275,7 @@ impl Proxied {
     pub fn join(&self, from: Option<Scope>, to: Scope) -> Vec<Request> {
         // A shortcut may need the snapshot before the proxy has received it.
         let join = "SELECT pg_catalog.pg_backend_pid(),
-            pg_catalog.set_config('accede.snapshot', accede_capture.start(nullif($1, ''), $2, $3), true)";
+            pg_catalog.set_config('accede.snapshot', accede_capture.start(nullif($1, ''), $2, $3, true), true)";
         let values = vec![to.text(), self.lock_timeout(), from.is_some().to_string()];
         vec![(join.to_owned(), values)]
     }

@@ -153,29 +153,32 @@ pub(crate) async fn other_roles(url: &str) -> Result<Vec<OtherRole>, Error> {
 pub(crate) async fn tables(url: &str) -> Result<Vec<TableSupport>, Error> {
     let pool = connect(url).await?;
     let tables = Samples::read(&pool, COLUMNS).await?;
-    let mut connection = pool
-        .acquire()
-        .await
-        .map_err(Error::database("connecting"))?;
-    let planner = Planner::new(Allowed::default(), connect(url).await?);
+    // PostgreSQL takes far longer to plan the catalog's queries than to run them, so they are prepared
+    // once. Behind a pooler, only a transaction keeps its session.
+    let options = (*pool.connect_options()).clone();
+    let prepares: PgPool = single::connect(options.statement_cache_capacity(100)).await?;
+    let failed = || Error::database("planning a statement");
+    let begin = format!(
+        "{BEGIN_AND_DEALLOCATE}; SET LOCAL jit = off; \
+         SET LOCAL plan_cache_mode = force_generic_plan; SAVEPOINT accede"
+    );
+    let mut connection = prepares.acquire().await.map_err(failed())?;
+    let begin = sqlx::raw_sql(AssertSqlSafe(begin)).execute(&mut *connection);
+    begin.await.map_err(failed())?;
+    let planner = Planner::new(Allowed::default(), pool);
     let mut all = Vec::with_capacity(tables.len());
     for samples in tables {
         let mut planned = Vec::new();
         for sql in &samples.statements {
-            // Behind a pooler, only a transaction keeps its session.
-            let failed = || Error::database("planning a statement");
-            sqlx::raw_sql(BEGIN_AND_DEALLOCATE)
-                .execute(&mut *connection)
-                .await
-                .map_err(failed())?;
             planned.push(planner.plan(sql, &mut connection).await.map(drop));
-            sqlx::raw_sql("ROLLBACK")
-                .execute(&mut *connection)
-                .await
-                .map_err(failed())?;
+            // This releases the table's lock, and recovers from an error.
+            let release = sqlx::raw_sql("ROLLBACK TO accede").execute(&mut *connection);
+            release.await.map_err(failed())?;
         }
         all.push(samples.judge(planned)?);
     }
+    let end = sqlx::raw_sql("DEALLOCATE ALL; ROLLBACK").execute(&mut *connection);
+    end.await.map_err(failed())?;
     Ok(all)
 }
 

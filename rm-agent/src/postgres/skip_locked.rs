@@ -207,11 +207,15 @@ impl<R: Fn(String) -> F, F: Future<Output = Result<Vec<PgRow>, Error>>> Records<
     ) -> Result<Vec<UndoTable>, Error> {
         let key = |Relation { root, .. }: &Relation| hash(&lock_key::start(&root.0, &root.1, ""));
         let condition = undecided::has_any(&Vec::from_iter(relations.iter().map(key)));
-        let writers = (self.run)(undecided::query(&condition, self.has_checkpoint)).await?;
-        let writers = self
-            .pool
-            .undecided_among(undecided::xids(&writers), xid)
-            .await;
+        let names = Vec::from_iter(relations.iter().map(|relation| &*relation.root.1));
+        let mut writers = match self.pool.writers_in_crowd(names.into_iter()).await {
+            Some(writers) => writers,
+            None => {
+                let listed = (self.run)(undecided::query(&condition, self.has_checkpoint)).await?;
+                (self.pool.undecided_among(undecided::xids(&listed), xid)).await
+            }
+        };
+        writers.retain(|writer| Xid::from_u64(writer.cast_unsigned()) != xid);
         if writers.is_empty() {
             return Ok(Vec::new());
         }

@@ -146,6 +146,7 @@ impl AtConnection {
         let Plan::Locking {
             sql,
             tables,
+            imaged,
             wait,
             misses,
             ..
@@ -156,7 +157,7 @@ impl AtConnection {
         let read = async |this: &mut Self, found: &mut NamedRows| {
             let read = LockingStatement {
                 statement: this.limited(statement.clone().with_images(sql)),
-                tables,
+                tables: imaged,
                 wait: *wait,
             };
             read.run(this, watch, found).await
@@ -245,10 +246,14 @@ impl AtConnection {
                 deleted => return deleted,
             }
         }
-        let statement = statement.with_images(&plan.sql);
+        let imaging = match &plan.for_keys {
+            Some(for_keys) if is_ordinary || !records => for_keys,
+            _ => &plan.imaging,
+        };
+        let statement = statement.with_images(&imaging.sql);
         let (mut found, mut is_outdated) = (plan.misses.begin(), false);
         let run = statement.run(self.pooled.get(), plan.returns, |row| {
-            let (before, after) = match images(row, plan) {
+            let (before, after) = match images(row, plan, &imaging.table) {
                 Err(error) if is_ordinary && holds_tracking_failure(&error) => {
                     is_outdated = true;
                     found.add(&plan.table, None);

@@ -112,6 +112,21 @@ impl Trigger {
         self.events & (BEFORE_ROW | UPDATE) == BEFORE_ROW | UPDATE && (is_argument() || in_body())
     }
 
+    /// Like [`may_assign`](Self::may_assign), but it also considers that the function may be in
+    /// another language, or return another row than `NEW`.
+    pub(super) fn may_change(&self, column: &str) -> bool {
+        let source = self.source.to_lowercase();
+        let returns_other = source.split("return").skip(1).any(|rest| {
+            let value = rest.split(';').next().unwrap_or_default();
+            !["new", "old", "null"].contains(&value.trim())
+        });
+        let is_unclear = returns_other
+            || self.writes != Writes::Nothing
+            || source.contains(&column.to_lowercase());
+        self.may_assign(column)
+            || self.events & (BEFORE_ROW | UPDATE) == BEFORE_ROW | UPDATE && is_unclear
+    }
+
     /// The columns that the trigger sets to the current time or a new version number on every
     /// change. Any other writer of the row changes them too, which must not make an undo stuck.
     pub(super) fn stamps(&self) -> Vec<String> {

@@ -116,20 +116,33 @@ pub(super) fn xids(rows: &[PgRow]) -> Vec<i64> {
         .collect()
 }
 
-/// Waits for the other transactions that are undecided now and have written one of `tables`, or
-/// anything if that is `None`. `run` runs the [`query`] for a condition. If the rollback of one of
-/// them needs the rows of `branch`, it cannot finish, and the wait times out.
+/// Rows of which only the hashes of their tables are known.
+#[derive(Clone, Copy)]
+pub(super) enum Unknown<'a> {
+    /// Those that a statement has touched or missed.
+    Searched(&'a [i64]),
+    /// Those of a very large write. With `None`, they may be in any table.
+    Written(Option<&'a [i64]>),
+}
+
+/// Waits for the other transactions that are undecided now and have written one of the tables of
+/// `rows`. `run` runs the [`query`] for a condition. If the rollback of one of them needs the rows of
+/// `branch`, it cannot finish, and the wait times out.
 pub(super) async fn wait<F: Future<Output = Result<Vec<i64>, Error>>>(
     branch: &Branch,
-    tables: Option<&[i64]>,
+    rows: Unknown<'_>,
     run: impl Fn(String) -> F,
 ) -> Result<(), Error> {
-    let mut awaited = run(tables.map_or_else(|| "true".to_owned(), has_any)).await?;
+    let condition = match rows {
+        Unknown::Searched(tables) | Unknown::Written(Some(tables)) => has_any(tables),
+        Unknown::Written(None) => "true".to_owned(),
+    };
+    let mut awaited = run(condition).await?;
     awaited.retain(|xid| Xid::from_u64(xid.cast_unsigned()) != branch.xid);
     let mut until = clock::now() + branch.wait_limit();
     while let Some(first) = awaited.first() {
         if clock::now() >= until {
-            return Err(timed_out(first.cast_unsigned(), tables.is_some()));
+            return Err(timed_out(first.cast_unsigned(), rows));
         }
         sleep(limits::BLOCKED_AGAIN).await;
         let among = format!("xid = ANY ('{}')", undone::array(awaited.iter().copied()));
@@ -151,8 +164,8 @@ pub(super) fn rolling_back(holder: i64) -> Error {
     Refused { holder, ..refused }.into()
 }
 
-fn timed_out(holder: u64, is_search: bool) -> Error {
-    let message = if is_search {
+fn timed_out(holder: u64, rows: Unknown<'_>) -> Error {
+    let message = if let Unknown::Searched(_) = rows {
         format!(
             "Accede cannot tell which rows this statement has touched or missed, so it waits for \
          all global transactions that have written its table, and {holder:016x} has not ended; \
@@ -161,7 +174,7 @@ fn timed_out(holder: u64, is_search: bool) -> Error {
     } else {
         format!(
             "this write is too large to check row by row, or changes a table that it has locked, \
-         so it waits for all global transactions in this database, and {holder:016x} has not \
+         so it waits for all global transactions that may have written its tables, and {holder:016x} has not \
          ended; retry it, or split it into smaller local transactions"
         )
     };

@@ -5,7 +5,11 @@ use std::sync::Arc;
 
 use sqlx::AssertSqlSafe;
 
-use super::{AtConnection, Statement, undecided, undone};
+use super::{
+    AtConnection, Statement,
+    undecided::{self, Unknown},
+    undone,
+};
 use crate::{
     at::{
         lock_key::{LockKeys, hash},
@@ -69,7 +73,7 @@ impl AtConnection {
             rows.map(|rows| undecided::xids(&rows)).map_err(failed())
         };
         let branch = self.branch.as_ref().expect("only called for a branch");
-        undecided::wait(branch, Some(&tables), run).await?;
+        undecided::wait(branch, Unknown::Searched(&tables), run).await?;
         Ok(tables)
     }
 }

@@ -258,6 +258,27 @@ pub trait Registrar: Send + Sync + 'static {
         Box::pin(std::future::ready(Vec::new()))
     }
 
+    /// Selects the transactions that are known to accept no more branches. It is not part of this crate's
+    /// stable API.
+    #[doc(hidden)]
+    fn ended<'a>(&'a self, resource: &'a str, xids: &'a [Xid]) -> BoxFuture<'a, Vec<Xid>> {
+        let _ = (resource, xids);
+        Box::pin(std::future::ready(Vec::new()))
+    }
+
+    /// Lists at least the transactions that can still undo rows of these tables, if the coordinator can tell.
+    /// It is not part of this crate's stable API.
+    #[doc(hidden)]
+    fn writers<'a>(
+        &'a self,
+        resource: &'a str,
+        tables: Vec<String>,
+    ) -> BoxFuture<'a, Option<Vec<u64>>> {
+        let _ = resource;
+        drop(tables);
+        Box::pin(std::future::ready(None))
+    }
+
     /// Whether the coordinator can be reached now. It is not part of this crate's stable API.
     #[doc(hidden)]
     fn is_connected(&self) -> bool {

@@ -22,7 +22,7 @@ use tokio::{
     time::timeout,
 };
 
-use super::{RefusalCode, Refused};
+use super::{LockKey, RefusalCode, Refused};
 use crate::{clock, limits};
 
 /// The requests of a session, in the order in which they must be sent.
@@ -184,6 +184,23 @@ impl Turns {
         let (state, table) = (self.0.lock(), id(resource, table));
         matches!(state.link, Link::Up(_))
             && (state.tables.contains_key(&table) || state.is_busy(table))
+    }
+
+    /// Selects the rows of a table at which a global transaction has a turn in this process, or awaits one.
+    pub(crate) fn taken_among(
+        &self,
+        resource: &str,
+        table: &str,
+        rows: &[LockKey],
+    ) -> Vec<Vec<u8>> {
+        let state = self.0.lock();
+        let is_taken = |row: &&LockKey| {
+            let tickets = state.rows.get(&id(resource, row)).into_iter().flatten();
+            let mut requests = tickets.map(|ticket| &state.tickets[ticket].request);
+            requests.any(|request| request.xid != 0 && request.table == table)
+        };
+        let taken = rows.iter().filter(is_taken).take(limits::MAX_TURNS);
+        taken.map(|row| row.to_vec()).collect()
     }
 
     /// When a rollback last ended a turn in one of these tables.

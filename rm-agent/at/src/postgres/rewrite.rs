@@ -2,7 +2,8 @@
 //!
 //! Each image is one column, `ROW(t.tableoid, t.*)`, in PostgreSQL's binary record format. The
 //! record carries its own column types and always has the table's current columns, so a column that
-//! was just added cannot be missed.
+//! was just added cannot be missed. Of a column that is [left out](Table::left_out), it has only the
+//! type.
 
 use std::fmt::Write as _;
 
@@ -37,7 +38,7 @@ pub fn image(table: &Table, reference: &str) -> String {
 /// Like `image`, for a row that may exist only in a query. `home` is the oid of the table that
 /// holds, or would hold, the row.
 pub fn image_of(table: &Table, reference: &str, home: &str) -> String {
-    let mut sql = format!("ROW({home}, {reference}.*");
+    let mut sql = format!("ROW({home}, {}", columns_of(table, reference));
     for column in table.columns.iter().filter(|c| c.as_text) {
         let name = format!("{reference}.{}", quote(&column.name));
         let _ = write!(sql, ", {}", text_form(&name, column.type_oid));
@@ -55,7 +56,36 @@ pub fn image_of(table: &Table, reference: &str, home: &str) -> String {
         sql.push_str(STYLE);
     }
     sql.push(')');
-    sql
+    if table.left_out.is_empty() {
+        return sql;
+    }
+    // Positions, unlike names, cause no error if a column has just been dropped or renamed.
+    let count = table.columns.len();
+    let padding = ", NULL::pg_catalog.void".repeat((count + 1).min(MAX_OUTPUTS - count));
+    let names = Vec::from_iter((0..=count).map(|position| format!("accede_c{position}")));
+    format!(
+        "(SELECT {sql} FROM (SELECT {reference}.*{padding}) AS accede_columns({}))",
+        names.join(", ")
+    )
+}
+
+/// PostgreSQL's limit on the columns of a query.
+const MAX_OUTPUTS: usize = 1_664;
+
+/// The fields of an image that stand for the table's columns.
+fn columns_of(table: &Table, reference: &str) -> String {
+    if table.left_out.is_empty() {
+        return format!("{reference}.*");
+    }
+    let count = table.columns.len();
+    let field = |position| {
+        if position == count || table.left_out.contains(&position) {
+            format!("pg_catalog.pg_typeof(accede_c{position})")
+        } else {
+            format!("accede_c{position}")
+        }
+    };
+    Vec::from_iter((0..=count).map(field)).join(", ")
 }
 
 /// Rewrites a write so that it returns its rows' images after the user's own list.

@@ -24,6 +24,8 @@ pub(crate) struct Allowed {
     pub(crate) merges: BTreeSet<(String, String)>,
     /// Tables and columns that several transactions may add to at the same time.
     pub(crate) escrow: BTreeMap<(String, String), Bounds>,
+    /// Undo records hold every column, so images must too.
+    pub(crate) full_images: bool,
 }
 
 impl Allowed {

@@ -327,6 +327,7 @@ impl<DB: Concurrent> AtPoolBuilder<DB> {
     /// another writer deleted. Undo records grow with the size of the rows.
     pub fn full_images(mut self) -> Self {
         self.pool_settings.full_images = true;
+        self.settings.allowed.full_images = true;
         self
     }
 

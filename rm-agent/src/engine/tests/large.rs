@@ -4,6 +4,7 @@ use accede_proto::Xid;
 use sqlx::{AssertSqlSafe, Encode, Type};
 
 use super::{Fixture, TestDatabase, xid};
+use crate::limits::MAX_ROWS_PER_BRANCH;
 
 /// Bytes that cannot be compressed.
 pub(crate) fn noise(length: usize) -> Vec<u8> {
@@ -87,4 +88,105 @@ pub(super) async fn small_update_of_large_rows_fits_in_the_undo_record<DB: TestD
     approved.expect("the record is short");
     f.roll_back(xid(1), 1).await.expect("undone");
     assert!(f.dump(shown).await == before);
+}
+
+/// Branches whose statements leave a large value alone before or after they need it.
+pub(crate) const AROUND_LARGE_VALUES: &[&[&str]] = &[
+    &[COUNT],
+    &[COUNT, "DELETE FROM page"],
+    &[COUNT, "UPDATE page SET body = 'short' WHERE id = 1", COUNT],
+    &["UPDATE page SET body = REPLACE(body, 'a', 'b')", COUNT],
+    &["UPDATE page SET body = NULL WHERE id = 2", COUNT],
+    &["UPDATE page SET body = summary, summary = body"],
+    &[COUNT, "UPDATE page SET summary = 'new' WHERE id = 3"],
+    &[COUNT, "UPDATE page SET id = id + 10", COUNT],
+    &["UPDATE page SET slug = CONCAT(slug, '2'), views = 0", COUNT],
+    &[
+        "INSERT INTO page SELECT 9, 'z', 0, body, body FROM page WHERE id = 1",
+        COUNT,
+    ],
+    &[
+        COUNT,
+        "SAVEPOINT a",
+        "DELETE FROM page",
+        "ROLLBACK TO SAVEPOINT a",
+        COUNT,
+    ],
+    &[
+        COUNT,
+        "SAVEPOINT a",
+        "UPDATE page SET body = 'x'",
+        "ROLLBACK TO SAVEPOINT a",
+        "DELETE FROM page",
+    ],
+];
+
+pub(crate) const COUNT: &str = "UPDATE page SET views = views + 1";
+
+/// The SQL that creates the table `page`, with values of every kind of storage.
+pub(crate) fn pages<DB: TestDatabase>() -> String {
+    let ([text, _], noise) = (DB::LONG, hex::encode(noise(50_000)));
+    format!(
+        "CREATE TABLE page (id INT PRIMARY KEY, slug VARCHAR(9) UNIQUE, views INT, body {text}, summary {text});
+         INSERT INTO page VALUES (1, 'a', 0, '{noise}', 'short'), (2, 'b', 0, REPEAT('a', 500000), '{}'),
+           (3, 'c', 0, REPEAT('a', 5000), NULL), (4, 'd', 0, NULL, '')",
+        &noise[..3_000]
+    )
+}
+
+/// Runs and undoes each of [`AROUND_LARGE_VALUES`], after the statements `first`.
+pub(crate) async fn assert_large_values_survive<DB: TestDatabase>(f: &Fixture<DB>, first: &[&str]) {
+    let before = f.dump("page").await;
+    for (number, statements) in (1..).zip(AROUND_LARGE_VALUES) {
+        let (xid, case) = (xid(number), format!("{statements:?}"));
+        let branch = f.branch(xid, &[first, statements].concat()).await;
+        branch.expect(&case);
+        assert!(f.dump("page").await != before, "{case}");
+        f.roll_back(xid, 1).await.expect(&case);
+        f.registrar.end(xid);
+        assert!(f.dump("page").await == before, "{case}");
+    }
+}
+
+pub(super) async fn values_that_an_update_leaves_unread_are_restored<DB: TestDatabase>() {
+    assert_large_values_survive(&Fixture::<DB>::new(&pages::<DB>()).await, &[]).await;
+}
+
+pub(super) async fn insert_of_the_most_rows_may_have_sixty_columns<DB: TestDatabase>() {
+    let columns = Vec::from_iter((1..60).map(|n| format!("c{n} INT"))).join(", ");
+    let table = format!("CREATE TABLE wide (id INT PRIMARY KEY, {columns})");
+    let f = Fixture::<DB>::new(&table).await;
+    let row = |id| format!("({id}{})", ", 7".repeat(59));
+    let rows = Vec::from_iter((0..MAX_ROWS_PER_BRANCH).map(row)).join(", ");
+    let insert = format!("INSERT INTO wide VALUES {rows}");
+    let inserted = f.branch(xid(1), &[&insert]).await;
+    inserted.expect("it is within the limits");
+    assert_eq!(f.number("SELECT count(*) FROM wide").await, 10_000);
+}
+
+/// Enough rows for MariaDB and MySQL to restore them together.
+pub(super) async fn many_rows_are_restored_whatever_their_order<DB: TestDatabase>() {
+    let row = |id: u32| format!("({id}, {id}, {}, {id}.5, 'n{id}')", id.max(2) - 1);
+    let f = Fixture::<DB>::new(&format!(
+        "CREATE TABLE node (id INT PRIMARY KEY, place INT UNIQUE, parent INT, price DECIMAL(9, 2), name VARCHAR(9),
+           FOREIGN KEY (parent) REFERENCES node (id));
+         CREATE TABLE leaf (id INT PRIMARY KEY, place INT, parent INT, price DECIMAL(9, 2), name VARCHAR(9));
+         INSERT INTO node VALUES {}; INSERT INTO leaf SELECT * FROM node",
+        Vec::from_iter((1..=250).map(row)).join(", ")
+    ))
+    .await;
+    let before = f.dumps(&["node", "leaf"]).await;
+    let cases = [
+        "UPDATE node SET price = price * 2, name = NULL",
+        "UPDATE node SET place = -place",
+        "INSERT INTO node SELECT id + 250, NULL, id + 249, 0, '' FROM leaf ORDER BY id",
+        "DELETE FROM leaf WHERE id > 5",
+        "INSERT INTO leaf SELECT id + 250, place, parent, price, name FROM node",
+    ];
+    for (number, sql) in (1..).zip(cases) {
+        f.branch(xid(number), &[sql]).await.expect(sql);
+        f.roll_back(xid(number), 1).await.expect(sql);
+        f.registrar.end(xid(number));
+        assert_eq!(f.dumps(&["node", "leaf"]).await, before, "{sql}");
+    }
 }

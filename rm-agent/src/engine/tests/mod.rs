@@ -15,6 +15,7 @@ pub(crate) mod concurrent;
 mod connection_cache;
 mod constraints;
 mod crashes;
+mod crowd;
 mod dependent_rows;
 mod escrow;
 mod failover;
@@ -317,7 +318,16 @@ macro_rules! on_servers {
                 contended_transactions_all_complete_with_two_connections,
                 contended_transactions_all_complete_with_one_connection,
             }
-            large { small_update_of_large_rows_fits_in_the_undo_record }
+            large {
+                small_update_of_large_rows_fits_in_the_undo_record,
+                values_that_an_update_leaves_unread_are_restored,
+                insert_of_the_most_rows_may_have_sixty_columns,
+                many_rows_are_restored_whatever_their_order,
+            }
+            crowd {
+                ordinary_write_in_a_crowd_asks_the_coordinator_but_does_not_need_it,
+                reads_of_ended_transactions_are_forgotten,
+            }
             batched_undo { batched_undo_skips_a_branch_whose_row_is_locked }
             tcc {
                 tcc_try_with_a_lost_session_has_an_unknown_outcome,

@@ -344,6 +344,12 @@ impl Registrar for TestRegistrar {
         Box::pin(std::future::ready(settled))
     }
 
+    fn ended<'a>(&'a self, _: &'a str, xids: &'a [Xid]) -> BoxFuture<'a, Vec<Xid>> {
+        let mut ended = xids.to_vec();
+        ended.retain(|xid| self.decided.lock().contains(xid));
+        Box::pin(std::future::ready(ended))
+    }
+
     fn done(&self, xid: Xid, branch: u32) {
         self.push(Event::Done(xid, branch));
     }

@@ -67,6 +67,7 @@ impl<DB: Dialect> Branch<DB> {
                 }
             }
         };
+        pool.forget_ended_readers();
         Some(Self {
             xid: kind.xid(),
             ending,

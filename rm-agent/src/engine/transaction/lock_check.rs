@@ -74,7 +74,9 @@ impl<DB: Dialect> LockCheck<'_, DB> {
     pub(crate) async fn all(&self, locks: RowLocks) -> Result<(), Error> {
         let Self { pool, branch, .. } = self;
         if locks.is_empty()
-            || branch.is_ordinary() && !DB::may_be_undecided(pool, branch, &locks).await?
+            || branch.is_ordinary()
+                && (pool.is_free_in_crowd(&locks).await
+                    || !DB::may_be_undecided(pool, branch, &locks).await?)
         {
             return Ok(());
         }

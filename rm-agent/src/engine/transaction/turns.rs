@@ -231,6 +231,13 @@ impl LocalTurns {
         self.awaited.is_some()
     }
 
+    /// Follows the [request](Self::request) of a statement that locks more rows than its keys.
+    pub(crate) fn note_unknown_rows(&mut self, access: &Access) {
+        self.locks = LocalLocks::Unknown;
+        self.indexes
+            .extend(table_of(access).map(|table| (table, None)));
+    }
+
     /// Turns are taken one after the other, like the database's locks.
     fn send_until_wait(&mut self) {
         self.awaited = None;

@@ -18,7 +18,6 @@ use crate::{
     error::Error,
     mariadb::{
         Statement,
-        catalog::TableInfo,
         failure::is_caused_by_values,
         images,
         run::{key, read_by_key, row_error},
@@ -100,8 +99,12 @@ pub(super) struct Found {
 }
 
 impl SearchPlan {
-    pub(super) fn new(text: &Text<'_>, info: &TableInfo, views: Views) -> Result<Self, Error> {
-        let (table, server) = (&info.table, info.server);
+    pub(super) fn new(
+        text: &Text<'_>,
+        table: &Arc<Table>,
+        server: Server,
+        views: Views,
+    ) -> Result<Self, Error> {
         let (write, search) = (text.write, text.write.search);
         let keys = (views == Views::Written || search.may_read_other_rows)
             .then(|| table.primary_key_only());

@@ -16,7 +16,7 @@ use std::{
 use super::rows::Rows;
 use crate::{
     at::{
-        lock_key::start,
+        lock_key::{LockKeys, start},
         mysql::{
             insert::{OnConflict, OwnValue},
             statement::Write,
@@ -25,6 +25,7 @@ use crate::{
         table::{Table, is_same_column},
     },
     mariadb::{catalog::TableInfo, plan::deletes},
+    registrar::RowLocks,
 };
 
 /// What a lock key is to a row that a branch has written.
@@ -78,6 +79,11 @@ impl Footprint {
         self.tables.is_empty() && !self.is_unbounded
     }
 
+    /// The names of all tables that it covers, unless it is unbounded.
+    pub(super) fn tables(&self) -> Option<Vec<String>> {
+        (!self.is_unbounded).then(|| self.tables.keys().cloned().collect())
+    }
+
     pub(super) fn patterns(&self, table: &str) -> impl Iterator<Item = &Pattern> {
         let own = self.tables.get(&table.to_lowercase()).into_iter().flatten();
         own.chain(self.is_unbounded.then_some(&ANY_ROW))
@@ -127,6 +133,32 @@ impl Outline {
             target.add_stored_values(rows, &mut footprint);
         }
         footprint
+    }
+
+    /// The row locks of which each branch that overlaps the footprint holds one, if there are such locks.
+    pub(super) fn row_locks(&self, rows: &Rows) -> Option<RowLocks> {
+        let footprint = self.footprint(rows);
+        if footprint.is_unbounded || rows.may_grow {
+            return None;
+        }
+        // Only the keys of locked rows are primary keys for certain.
+        let searched = rows.unique_values.as_ref().and(rows.searched.as_ref());
+        let searched = BTreeSet::from_iter(searched.into_iter().flatten());
+        let mut keys = LockKeys::default();
+        for Pattern { role, key } in footprint.tables.into_values().flatten() {
+            match role {
+                Role::Row if searched.contains(&key) => keys.exclusive.insert(key),
+                Role::Added | Role::Removed if rows.stored.contains(&key) => {
+                    keys.shared.insert(key)
+                }
+                _ => return None,
+            };
+        }
+        Some(RowLocks {
+            exclusive: keys.exclusive.into_iter().map(Into::into).collect(),
+            shared: keys.shared.into_iter().map(Into::into).collect(),
+            ..RowLocks::default()
+        })
     }
 }
 

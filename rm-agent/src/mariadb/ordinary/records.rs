@@ -121,22 +121,64 @@ impl OpenRecords {
 impl AtPool {
     /// The records that are open now. Each is fetched only once.
     pub(in crate::mariadb) async fn list_open_records(&self) -> Result<Listing, sqlx::Error> {
-        let read = |known: Option<Listing>| self.read_open_records(known.unwrap_or_default());
-        match self.open_records().listing.after(clock::now(), read).await {
-            // A migration tool has emptied the database.
-            Err(error) if error_number(&error) == Some(codes::NO_SUCH_TABLE) => {
-                Ok(Listing::default())
+        let read = async |known: Option<Listing>| {
+            // The index skips the markers of undone branches, which stay for a while.
+            let all = "undone_by IS NULL";
+            let listing = self
+                .read_open_records(all, known.unwrap_or_default())
+                .await?;
+            self.crowd().note_count(listing.len());
+            Ok(listing)
+        };
+        self.open_records().listing.after(clock::now(), read).await
+    }
+
+    /// At least those of the open records that have written tables with these names.
+    pub(in crate::mariadb) async fn list_open_records_of(
+        &self,
+        tables: &[String],
+    ) -> Result<Listing, sqlx::Error> {
+        let writers = self
+            .writers_in_crowd(tables.iter().map(String::as_str))
+            .await;
+        match writers.filter(|writers| writers.len() <= limits::CROWD) {
+            None => self.list_open_records().await,
+            Some(writers) if writers.is_empty() => Ok(Listing::default()),
+            Some(writers) => {
+                let writers = Vec::from_iter(writers.iter().map(i64::to_string)).join(", ");
+                let known = self.open_records().last_listed();
+                self.read_open_records(&format!("xid IN ({writers})"), known)
+                    .await
             }
-            listed => listed,
         }
     }
 
-    async fn read_open_records(&self, known: Listing) -> Result<Listing, sqlx::Error> {
+    /// Counts the open undo records during a [crowd](crate::engine::pool::crowd). At other times, each
+    /// listing does.
+    pub(in crate::mariadb) async fn count_open_records(self) {
+        let query = format!(
+            "SELECT 1 FROM undo_log WHERE log_status = {UNDOABLE} AND undone_by IS NULL LIMIT {}",
+            limits::CROWD + 1
+        );
+        if let Ok(records) = self.undos().query(&query).await {
+            self.crowd().note_count(records.len());
+        }
+    }
+
+    async fn read_open_records(
+        &self,
+        condition: &str,
+        known: Listing,
+    ) -> Result<Listing, sqlx::Error> {
         let open = format!("FROM undo_log WHERE log_status = {UNDOABLE}");
-        // The index skips the markers of undone branches, which stay for a while.
-        let list = format!("SELECT xid, branch_id {open} AND undone_by IS NULL");
+        let list = format!("SELECT xid, branch_id {open} AND {condition}");
+        let listed = match self.undos().query(&list).await {
+            // A migration tool has emptied the database.
+            Err(error) if error_number(&error) == Some(codes::NO_SUCH_TABLE) => Vec::new(),
+            listed => listed?,
+        };
         let (mut listing, mut new) = (BTreeMap::new(), Vec::new());
-        for row in self.undos().query(&list).await? {
+        for row in listed {
             let (xid, branch) = (row.try_get(0)?, row.try_get(1)?);
             match known.get(&(xid, branch)) {
                 Some(record) => drop(listing.insert((xid, branch), Arc::clone(record))),

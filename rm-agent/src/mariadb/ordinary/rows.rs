@@ -36,7 +36,7 @@ pub(in crate::mariadb) struct Rows {
     /// A branch that commits from now on can make further rows match.
     pub(in crate::mariadb) may_grow: bool,
     /// The lock keys of the values that the statement stores.
-    stored: BTreeSet<Vec<u8>>,
+    pub(super) stored: BTreeSet<Vec<u8>>,
     /// The columns whose values are all in `stored`.
     given: Vec<usize>,
     /// The columns that only get NULL or a newly generated key, which conflicts with nothing.
@@ -225,11 +225,11 @@ impl Target {
             ]
             .concat()
             .join(" AND "),
-            limits::MAX_ROWS_PER_BRANCH,
+            limits::MAX_ORDINARY_ROWS + 1,
         );
-        let locking = statement.with_text(sql, statement.arguments());
+        let locking = statement.with_text(sql, statement.arguments()).unlimited();
         match read_images(connection, locking, &table).await {
-            Ok(found) => Ok((found.len() < limits::MAX_ROWS_PER_BRANCH).then_some(found)),
+            Ok(found) => Ok((found.len() <= limits::MAX_ORDINARY_ROWS).then_some(found)),
             // If the statement has the same fault, the server will say so.
             Err(error) if is_caused_by_values(&error) || Error::from_sqlx(&error).is_some() => {
                 Ok(None)

@@ -80,6 +80,20 @@ impl<'a> Ordinary<'a> {
         Ok(self.outline.insert(outline))
     }
 
+    /// At least those of the open records that have a table which the statement may reach.
+    pub(in crate::mariadb) async fn list_open_records(
+        &mut self,
+        pool: &AtPool,
+    ) -> Result<Listing, sqlx::Error> {
+        if pool.is_crowded() {
+            let footprint = self.read_outline(pool).await?.footprint(&Rows::default());
+            if let Some(tables) = footprint.tables() {
+                return pool.list_open_records_of(&tables).await;
+            }
+        }
+        pool.list_open_records().await
+    }
+
     /// Whether one of these records has a table that the statement may reach.
     async fn shares_table(
         &mut self,
@@ -98,7 +112,13 @@ impl<'a> Ordinary<'a> {
         &mut self,
         pool: &AtPool,
     ) -> Result<Conflicts, sqlx::Error> {
-        let (listing, mut conflicts) = (pool.list_open_records().await?, Conflicts::default());
+        if pool.is_crowded()
+            && let Some(locks) = (self.outline.as_ref()).and_then(|it| it.row_locks(&self.rows))
+            && pool.is_free_in_crowd(&locks).await
+        {
+            return Ok(Conflicts::default());
+        }
+        let (listing, mut conflicts) = (self.list_open_records(pool).await?, Conflicts::default());
         if listing.is_empty() {
             return Ok(conflicts);
         }
@@ -142,7 +162,7 @@ impl<'a> Ordinary<'a> {
         &mut self,
         pool: &AtPool,
     ) -> Result<bool, sqlx::Error> {
-        let listing = pool.list_open_records().await?;
+        let listing = self.list_open_records(pool).await?;
         self.earlier = Some(Arc::clone(&listing));
         self.shares_table(pool, &listing).await
     }
@@ -167,8 +187,9 @@ impl<'a> Ordinary<'a> {
     /// only confirm that its rows must be found.
     async fn is_contended_by_key(&mut self, pool: &AtPool) -> Result<bool, sqlx::Error> {
         let listing = pool.open_records().last_listed();
-        let is_contended =
-            self.shares_table(pool, &listing).await? || self.may_meet_branch(pool).await?;
+        let is_contended = pool.is_crowded() && self.read_outline(pool).await?.target.is_some()
+            || self.shares_table(pool, &listing).await?
+            || self.may_meet_branch(pool).await?;
         let has_keys = |target: &Target| target.has_keys(self.work.sql);
         Ok(is_contended && self.target().is_some_and(has_keys))
     }
@@ -200,7 +221,8 @@ impl<'a> Ordinary<'a> {
         let mut rows = target.find_rows(connection, statement, timing).await?;
         // A key is missing. Without a listing from before the search, every record would count as new.
         if rows.may_grow && self.earlier.is_none() {
-            let earlier = pool.list_open_records().await?;
+            let earlier = self.list_open_records(pool).await?;
+            let target = self.target().expect("it has just been used");
             rows = target.find_rows(connection, statement, timing).await?;
             self.earlier = Some(earlier);
         }

@@ -80,9 +80,8 @@ impl Planner {
     ) -> Result<Arc<TableInfo>, Error> {
         let (info, read) = match self.tables.get(name) {
             Some(cached) if !age.distrusts_cache => cached,
-            cached => {
-                let since = cached.is_none().then_some(age.began);
-                let (info, read) = self.read_table(name, connection, since).await?;
+            _ => {
+                let (info, read) = self.read_table(name, connection, None).await?;
                 self.guard(&info);
                 self.tables.insert(name.clone(), Arc::clone(&info), read);
                 (info, read)
@@ -105,9 +104,9 @@ impl Planner {
         }
     }
 
-    /// Reads a table's metadata, and also returns the time at which its oldest part was read. The
-    /// tables of one statement, or of one renewal, share a scan of the foreign keys. A scan from
-    /// before `since` could miss those of a table that was just created.
+    /// Reads a table's metadata, and also returns the time at which its oldest part was read. A scan
+    /// of the foreign keys opens every table, so a cached one is used if it is from after `since`, or
+    /// else from after the table was created.
     pub(super) async fn read_table(
         &self,
         name: &TableName,
@@ -124,6 +123,7 @@ impl Planner {
                 "check its name and the connection's database",
             )
         })?;
+        let since = since.or_else(|| began.checked_sub(found.age));
         let scan = self.scan(connection, &found.schema, since).await;
         let (references, scanned) = scan.map_err(failed())?;
         let info = catalog::read_table(connection, found, &references, server).await;

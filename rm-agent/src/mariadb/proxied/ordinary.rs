@@ -54,7 +54,7 @@ impl Loan {
                         session::send(self.pooled.get(), release).await?;
                     }
                     retry.pause(Some(&error)).await;
-                    ordinary.earlier = Some(self.pool.list_open_records().await?);
+                    ordinary.earlier = Some(ordinary.list_open_records(&self.pool).await?);
                 }
                 waited => return waited,
             }

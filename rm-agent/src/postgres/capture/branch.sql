@@ -67,6 +67,10 @@ BEGIN
     content := current_setting('accede.chunk' || n);
     RETURN NEXT;
   END LOOP;
+  content := current_setting('accede.tail', true);
+  IF content <> '' THEN
+    RETURN NEXT;
+  END IF;
 END $$;
 
 -- Returns the notes, after any sign of a write that they do not show.
@@ -107,8 +111,11 @@ BEGIN
 END $$;
 
 -- Makes the transaction a branch of the global transaction xid, or 'local' or 'closed', or plain if xid
--- is NULL. Returns the current snapshot. is_late: the transaction may have written already.
-CREATE OR REPLACE FUNCTION accede_capture.start(xid text, lock_timeout_ms integer, is_late boolean)
+-- is NULL. Returns the current snapshot. is_late: the transaction may have written already. is_slim: the
+-- caller accepts images without the values that large.sql leaves out.
+DROP FUNCTION IF EXISTS accede_capture.start(text, integer, boolean);
+CREATE OR REPLACE FUNCTION accede_capture.start(xid text, lock_timeout_ms integer, is_late boolean,
+  is_slim boolean DEFAULT false)
 RETURNS text LANGUAGE plpgsql AS $$
 DECLARE
   earlier text := CASE current_setting('accede.started', true) WHEN 'local' THEN 'local' ELSE accede_capture.branch() END;
@@ -127,7 +134,8 @@ BEGIN
       END IF;
     END IF;
     unused := concat(set_config('accede.xid', CASE xid WHEN 'local' THEN '' ELSE xid END, true),
-      set_config('accede.started', xid, true), set_config('accede.counters', accede_capture.counters()::text, true));
+      set_config('accede.started', xid, true), set_config('accede.counters', accede_capture.counters()::text, true),
+      set_config('accede.slim', is_slim::text, true));
   END IF;
   IF current_setting('lock_timeout')::interval NOT BETWEEN '1 ms' AND lock_timeout_ms * interval '1 ms'
     AND lock_timeout_ms IS NOT NULL AND xid IS DISTINCT FROM 'local'
@@ -205,7 +213,7 @@ END $$;
 CREATE OR REPLACE FUNCTION accede_capture.release() RETURNS void LANGUAGE plpgsql AS $$
 DECLARE
   guard refcursor := 'accede_guard';
-  unused text := set_config('accede.chunks', '', true);
+  unused text := concat(set_config('accede.chunks', '', true), set_config('accede.tail', '', true));
 BEGIN
   CLOSE guard;
 EXCEPTION WHEN invalid_cursor_name THEN

@@ -10,10 +10,20 @@
 --   accede.snapshot  what start() has returned; only the proxy sets and reads it
 --   accede.attempt   the row that an INSERT is about to write
 --   accede.encoding  a client encoding other than UTF8 in which a row was recorded
---   accede.rows      how many changes the full chunks of a branch hold
+--   accede.rows      how many changes the full chunks have held
+--   accede.tail      the latest notes of a large write, which are in no chunk yet
+--   accede.shortcut  'wide' (see large.sql), or the this_statement() of a table whose rows are not
+--                    noted (see local.sql)
 --   accede.chunks, accede.skips   the lengths of two series of notes; see append()
 CREATE OR REPLACE FUNCTION accede_capture.branch() RETURNS text LANGUAGE sql STABLE
 RETURN nullif(nullif(current_setting('accede.xid', true), ''), 'required');
+
+-- Identifies the client's current statement together with a table.
+CREATE OR REPLACE FUNCTION accede_capture.this_statement(home oid) RETURNS text LANGUAGE sql STABLE
+RETURN home || '@' || encode(timestamptz_send(statement_timestamp()), 'hex');
+
+CREATE OR REPLACE FUNCTION accede_capture.is_unnoted(home oid) RETURNS boolean LANGUAGE sql STABLE
+RETURN current_setting('accede.shortcut', true) = accede_capture.this_statement(home);
 
 -- Triggers that call this function do not look at accede.xid, and must be installed again.
 DROP FUNCTION IF EXISTS accede_capture.note CASCADE;
@@ -50,12 +60,17 @@ BEGIN
         MESSAGE = 'accede: the captured rows of this branch are too large',
         HINT = 'Change fewer rows in one local transaction, or use XA mode.';
     END IF;
-    -- The agent would refuse such a branch at its commit, so the statement need not go on. A change that
-    -- moves a row between partitions has several notes, and a message has no row.
-    IF n IS NOT NULL AND series = 'accede.chunk' AND current_setting('accede.started', true) IS DISTINCT FROM 'local' THEN
+    -- A change that moves a row between partitions has several notes, and a message has no row.
+    IF n IS NOT NULL AND series = 'accede.chunk' THEN
       changes := coalesce(nullif(current_setting('accede.rows', true), ''), '0')::integer
         + cardinality(string_to_array(chunk, ';')) - cardinality(string_to_array(chunk, ',,;'));
-      IF set_config('accede.rows', changes::text, true)::integer > 20000 THEN
+      changes := set_config('accede.rows', changes::text, true);
+      IF current_setting('accede.started', true) = 'local' THEN
+        IF changes > 10000 AND n >= 8 AND accede_capture.drop_notes(split_part(note, ',', 1)::oid) THEN
+          RETURN false;
+        END IF;
+      -- The agent would refuse such a branch at its commit, so the statement need not go on.
+      ELSIF changes > 20000 THEN
         RAISE program_limit_exceeded USING
           MESSAGE = 'accede: this branch changes more than 10000 rows',
           HINT = 'Split the work into several local transactions, or use held sessions or XA mode.';
@@ -72,11 +87,28 @@ END $$;
 CREATE OR REPLACE FUNCTION accede_capture.record(home regclass, old_row bytea, new_row bytea)
 RETURNS boolean LANGUAGE plpgsql AS $$
 DECLARE
-  xid text := current_setting('accede.xid', true);
-  chunks text := coalesce(current_setting('accede.chunks', true), '');
-  note text := concat(home::oid, ',', encode(old_row, 'hex'), ',', encode(new_row, 'hex'), ';');
+  tail text := current_setting('accede.tail', true);
+  note text;
+  xid text;
+  chunks text;
   unused text;
 BEGIN
+  IF tail = '' AND accede_capture.is_unnoted(home) THEN
+    RETURN false;
+  ELSIF octet_length(coalesce(old_row, new_row)) > 2048 THEN
+    note := accede_capture.slim_note(home, old_row, new_row);
+  ELSE
+    note := concat(home::oid, ',', encode(old_row, 'hex'), ',', encode(new_row, 'hex'), ';');
+  END IF;
+  IF old_row IS NULL THEN
+    unused := set_config('accede.attempt', '', true);
+  END IF;
+  -- Most rows of a large write end here. The first row of the tail has passed the checks below.
+  IF octet_length(tail) < 4096 AND starts_with(tail, home::oid || ',') AND pg_client_encoding() = 'UTF8' THEN
+    RETURN set_config('accede.tail', tail || note, true) IS NULL;
+  END IF;
+  xid := current_setting('accede.xid', true);
+  chunks := coalesce(current_setting('accede.chunks', true), '');
   IF current_setting('accede.started', true) NOT IN ('', xid) THEN
     IF xid <> '' OR current_setting('accede.started') <> 'local' THEN
       RAISE feature_not_supported USING
@@ -84,6 +116,9 @@ BEGIN
         HINT = 'Remove SET accede.xid and set_config from the local transaction and its functions.';
     END IF;
     PERFORM accede_capture.note_table(home);
+    IF accede_capture.is_bulk('accede.chunk') THEN
+      RETURN accede_capture.stop_noting(home);
+    END IF;
   ELSIF chunks <> '' OR xid = 'library' THEN
     NULL;
   ELSIF xid = 'required' THEN
@@ -108,13 +143,17 @@ BEGIN
   IF pg_client_encoding() <> 'UTF8' THEN
     unused := set_config('accede.encoding', pg_client_encoding(), true);
   END IF;
-  IF old_row IS NULL THEN
-    unused := set_config('accede.attempt', '', true);
+  IF chunks NOT IN ('', '1', '2', '3') THEN
+    unused := set_config('accede.tail', note, true);
+    IF tail <> '' THEN
+      unused := accede_capture.append('accede.chunk', tail);
+    END IF;
+    RETURN false;
   END IF;
   unused := accede_capture.append('accede.chunk', note);
   -- The proxy gets the first few notes at once, so that it can register their keys while it collects.
   -- A notice without a note tells it that there are more.
-  IF chunks IN ('', '1', '2', '3') AND xid NOT IN ('', 'library') THEN
+  IF xid NOT IN ('', 'library') THEN
     IF current_setting('accede.started', true) = xid AND current_setting('accede.chunks') <> '4'
       AND octet_length(note) <= 16384
       -- Rows must stay out of the server's log.
@@ -141,13 +180,15 @@ BEGIN
 END $$;
 
 CREATE OR REPLACE FUNCTION accede_capture.record() RETURNS trigger LANGUAGE plpgsql AS $$
+DECLARE
+  unused text := CASE WHEN accede_capture.is_unnoted(TG_RELID) THEN ''
+    ELSE accede_capture.record(TG_RELID, NEW::text)::text END;
 BEGIN
-  PERFORM accede_capture.record(TG_RELID, NEW::text);
   RETURN NEW;
 END $$;
 
 DO $$ BEGIN PERFORM accede_capture.pin_formats(); END $$;
 
-GRANT EXECUTE ON FUNCTION accede_capture.branch, accede_capture.guard,
-  accede_capture.append, accede_capture.record(regclass, bytea, bytea), accede_capture.record(regclass, text),
-  accede_capture.record() TO PUBLIC;
+GRANT EXECUTE ON FUNCTION accede_capture.branch, accede_capture.guard, accede_capture.this_statement,
+  accede_capture.is_unnoted, accede_capture.append, accede_capture.record(regclass, bytea, bytea),
+  accede_capture.record(regclass, text), accede_capture.record() TO PUBLIC;

@@ -17,6 +17,8 @@ pub(in crate::postgres) const SQL: &str = concat!(
     ";\nGRANT SELECT ON accede_capture.own TO PUBLIC;\n\n",
     include_str!("capture.sql"),
     "\n",
+    include_str!("large.sql"),
+    "\n",
     include_str!("written.sql"),
     "\n",
     include_str!("branch.sql"),

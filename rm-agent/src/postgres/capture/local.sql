@@ -1,6 +1,6 @@
 -- A local transaction of the proxy belongs to no global one, but must not overwrite a row that one may
 -- still undo. It has an empty accede.xid, and 'local' in accede.started. Its rows are noted only for
--- their keys, and accede.tables lists their tables.
+-- their keys, and accede.tables lists their tables. accede.unnoted is on once rows are missing from the notes.
 
 -- Whether a series of notes has grown past what is worth noting row by row; see append().
 CREATE OR REPLACE FUNCTION accede_capture.is_bulk(series text) RETURNS boolean LANGUAGE sql STABLE
@@ -28,11 +28,34 @@ BEGIN
   PERFORM set_config('accede.tables', (tables || home::oid)::text, true);
 END $$;
 
--- Like take(), but it refuses nothing. Where the rows' keys cannot be known, it returns only 'bulk'.
+-- Lets the current statement write this table without notes. Returns false.
+CREATE OR REPLACE FUNCTION accede_capture.stop_noting(home oid) RETURNS boolean LANGUAGE sql
+RETURN concat(set_config('accede.shortcut', accede_capture.this_statement(home), true),
+  set_config('accede.tail', '', true), set_config('accede.unnoted', 'on', true)) IS NULL;
+
+-- Stops noting the rows of a statement in this table, and forgets the notes so far, if no rollback concerns
+-- the tables that the transaction has written. Returns whether it did. Only a branch that commits from now
+-- on can have one of those rows, so the commit waits for the writers of these tables instead.
+CREATE OR REPLACE FUNCTION accede_capture.drop_notes(home oid) RETURNS boolean LANGUAGE plpgsql AS $$
+DECLARE
+  since pg_snapshot := coalesce(nullif(current_setting('accede.snapshot', true), '')::pg_snapshot, pg_current_snapshot());
+BEGIN
+  IF to_regprocedure('accede_is_undecided(pg_snapshot, bigint[])') IS NULL THEN
+    RETURN false;
+  ELSIF accede_is_undecided(since, accede_capture.table_keys('{}')) THEN
+    RETURN false;
+  END IF;
+  PERFORM set_config('accede.chunks', '', true), accede_capture.stop_noting(home);
+  RETURN true;
+END $$;
+
+-- Like take(), but it refuses nothing. If rows are missing from the notes, it also returns 'bulk', with the
+-- table_keys() if they are known.
 CREATE OR REPLACE FUNCTION accede_capture.take_local() RETURNS TABLE (kind text, content text) LANGUAGE plpgsql AS $$
 DECLARE
   tables oid[] := nullif(current_setting('accede.tables', true), '');
   locked oid[];
+  has_overflowed boolean;
 BEGIN
   IF tables IS NOT NULL THEN
     locked := ARRAY(SELECT l.relation FROM pg_lock_status() l
@@ -44,11 +67,15 @@ BEGIN
       RETURN;
     END IF;
   END IF;
-  IF accede_capture.is_bulk('accede.chunk') OR accede_capture.is_bulk('accede.skip') OR locked && tables
-    OR current_setting('accede.encoding', true) <> '' OR accede_capture.is_reset()
-  THEN
+  IF locked && tables OR current_setting('accede.encoding', true) <> '' OR accede_capture.is_reset() THEN
     RETURN QUERY SELECT 'bulk', '';
-  ELSE
+    RETURN;
+  END IF;
+  has_overflowed := accede_capture.is_bulk('accede.chunk') OR accede_capture.is_bulk('accede.skip');
+  IF has_overflowed OR current_setting('accede.unnoted', true) = 'on' THEN
+    RETURN QUERY SELECT 'bulk', coalesce(array_to_string(accede_capture.table_keys('{}'), ' '), '');
+  END IF;
+  IF has_overflowed IS NOT TRUE THEN
     RETURN QUERY SELECT 'table', accede_capture.identify(id) FROM unnest(tables) id;
     RETURN QUERY SELECT * FROM accede_capture.notes();
   END IF;
@@ -135,4 +162,5 @@ BEGIN
 END $$;
 
 GRANT EXECUTE ON FUNCTION accede_capture.is_bulk, accede_capture.note_table, accede_capture.take_local,
+  accede_capture.stop_noting, accede_capture.drop_notes,
   accede_capture.is_reset, accede_capture.table_key, accede_capture.table_keys, accede_capture.postpone_commit TO PUBLIC;

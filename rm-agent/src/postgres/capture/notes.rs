@@ -6,12 +6,12 @@ use std::{
 };
 
 use bytes::{BufMut as _, Bytes};
-use sqlx::{AssertSqlSafe, PgConnection};
+use sqlx::{AssertSqlSafe, PgConnection, postgres::PgRow};
 
 use super::report::{Report, unknown_format};
 use crate::{
     at::{
-        image::RowImage,
+        image::{RowImage, is_left_out, join_record},
         lock_key::LockKeys,
         postgres::rewrite::image_of,
         table::Table,
@@ -243,7 +243,14 @@ async fn decode_all(
         "SELECT {} FROM pg_catalog.unnest($1) AS accede_noted",
         image_of(table, "accede_noted", &format!("{}::oid", table.oid))
     );
-    let records = RawValue::new(array_type, &Some(array(row_type, records)));
+    // The capture leaves out no value from which one is computed.
+    let record = |image: &RowImage| {
+        let types = table.columns.iter().map(|column| column.type_oid);
+        let values = image.values.iter();
+        join_record(types.zip(values.map(|value| if is_left_out(value) { &None } else { value })))
+    };
+    let records = Vec::from_iter(images.iter().map(record));
+    let records = RawValue::new(array_type, &Some(array(row_type, &records)));
     let rows = sqlx::query(AssertSqlSafe(for_table(sql, table, array_type))).bind(records);
     let rows = rows
         .persistent(persists(connection))
@@ -256,7 +263,14 @@ async fn decode_all(
             error
         }
     })?;
-    rows.iter().map(|row| image(row, &mut 1, table)).collect()
+    let with_computed = |(row, mut plain): (&PgRow, RowImage)| {
+        let mut whole = image(row, &mut 1, table)?.values;
+        plain
+            .values
+            .append(&mut whole.split_off(table.columns.len()));
+        Ok(plain)
+    };
+    rows.iter().zip(images).map(with_computed).collect()
 }
 
 /// Returns `record`, a row in PostgreSQL's binary format, with the table's oid as an additional
@@ -276,7 +290,7 @@ fn with_oid(record: &[u8], table: u32) -> Vec<u8> {
 }
 
 /// PostgreSQL's binary form of a one-dimensional array without NULLs.
-fn array(element_type: u32, elements: &[&Vec<u8>]) -> Bytes {
+fn array(element_type: u32, elements: &[Vec<u8>]) -> Bytes {
     let length = |length: usize| u32::try_from(length).unwrap_or(u32::MAX);
     let mut array = Vec::new();
     for number in [1, 0, element_type, length(elements.len()), 1] {
@@ -301,11 +315,11 @@ impl Rows {
         let [old, new] = [before, after].map(|row| row.as_ref().map(key));
         let state = |key: &Option<_>| self.0.get(key.as_ref()?);
         // A move between partitions can be captured as a delete, an insert, and again as an update.
-        if state(&old) == Some(&None) && state(&new) == Some(after) {
+        if state(&old) == Some(&None) && state(&new).is_some_and(|state| is_same(state, after)) {
             return Ok(false);
         }
         let is_taken = old != new && state(&new).is_some_and(Option::is_some);
-        if is_taken || state(&old).is_some_and(|state| state != before) {
+        if is_taken || state(&old).is_some_and(|state| !is_same(state, before)) {
             return Err(Error::Row {
                 table: table.display_name(),
                 reason: "two rows had the same primary key for a moment; make the key NOT \
@@ -317,4 +331,13 @@ impl Rows {
         self.0.extend(new.map(|new| (new, after.clone())));
         Ok(true)
     }
+}
+
+/// Whether two images agree in all the values that both have.
+fn is_same(one: &Option<RowImage>, other: &Option<RowImage>) -> bool {
+    let (Some(one), Some(other)) = (one, other) else {
+        return one == other;
+    };
+    let mut pairs = one.values.iter().zip(&other.values);
+    pairs.all(|(one, other)| one == other || is_left_out(one) || is_left_out(other))
 }

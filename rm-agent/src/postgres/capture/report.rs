@@ -4,6 +4,7 @@ use std::collections::HashMap;
 
 use sqlx::{AssertSqlSafe, Row as _};
 
+use super::BULK;
 use crate::{
     at::advice::how_to_publish,
     error::Error,
@@ -59,6 +60,7 @@ impl<'a> Report<'a> {
         for &(kind, content) in rows {
             match kind {
                 "images" => report.images.push(content),
+                BULK => {}
                 "skipped" => report.skipped.push(content),
                 "table" => report.fingerprints.extend([table_id(content)?]),
                 "kept" => report.kept.push(table_id(content)?),

@@ -9,7 +9,8 @@ SELECT t.oid AS id, t.tgrelid AS table_id, t.tgname AS name, t.tgenabled = 'A' A
   t.tgparentid <> 0 AS is_inherited
 FROM pg_catalog.pg_trigger t
 WHERE t.tgqual IS NOT NULL AND CASE
-  WHEN t.tgname IN ('accede_capture_insert', 'accede_capture_update', 'accede_capture_delete', 'accede_capture_kept')
+  WHEN t.tgname IN ('accede_capture_insert', 'accede_capture_update', 'accede_capture_delete', 'accede_capture_kept',
+    'accede_capture_wide')
     THEN t.tgfoid = 'pg_catalog.suppress_redundant_updates_trigger'::regproc
   WHEN t.tgname = 'zz_accede_capture_attempt' THEN t.tgfoid::regprocedure::text LIKE '%accede\_capture_record()' END;
 GRANT SELECT ON accede_capture.triggers TO PUBLIC;
@@ -96,17 +97,31 @@ END $$;
 CREATE OR REPLACE FUNCTION accede_capture.install(name regclass) RETURNS void LANGUAGE plpgsql AS $$
 DECLARE
   recorder text := accede_capture.recorder(name);
+  has_toast boolean := (SELECT reltoastrelid <> 0 FROM pg_catalog.pg_class WHERE oid = name);
   event text;
+  places text;
   images text;
 BEGIN
-  IF to_regprocedure(recorder || '(regclass, bytea, bytea)') IS NULL THEN
+  IF to_regprocedure(recorder || '(regclass, tid, tid)') IS NULL THEN
     EXECUTE format($sql$
-      CREATE FUNCTION %1$s(regclass, bytea, bytea) RETURNS boolean LANGUAGE plpgsql
+      CREATE OR REPLACE FUNCTION %1$s(regclass, bytea, bytea) RETURNS boolean LANGUAGE plpgsql
       AS 'BEGIN RETURN accede_capture.record($1, $2, $3); END';
-      CREATE FUNCTION %1$s() RETURNS trigger LANGUAGE plpgsql
-      AS 'BEGIN PERFORM accede_capture.record(TG_RELID, NEW::text); RETURN NEW; END';
-      GRANT EXECUTE ON FUNCTION %1$s(regclass, bytea, bytea), %1$s() TO PUBLIC $sql$, recorder);
+      CREATE FUNCTION %1$s(regclass, tid, tid) RETURNS boolean LANGUAGE plpgsql STABLE
+      AS 'BEGIN RETURN accede_capture.is_unnoted($1) IS NOT TRUE AND accede_capture.record($1, $2, $3); END';
+      CREATE OR REPLACE FUNCTION %1$s(regclass) RETURNS boolean LANGUAGE plpgsql
+      AS 'BEGIN RETURN accede_capture.record($1); END';
+      CREATE OR REPLACE FUNCTION %1$s() RETURNS trigger LANGUAGE plpgsql AS %2$L;
+      GRANT EXECUTE ON FUNCTION %1$s(regclass, bytea, bytea), %1$s(regclass, tid, tid), %1$s(regclass), %1$s()
+      TO PUBLIC $sql$,
+      recorder, (SELECT prosrc FROM pg_catalog.pg_proc WHERE oid = 'accede_capture.record()'::regprocedure));
     PERFORM accede_capture.pin_formats();
+  END IF;
+  IF has_toast THEN
+    PERFORM accede_capture.claim(name, 'accede_capture_wide');
+    EXECUTE format($sql$
+      CREATE OR REPLACE TRIGGER accede_capture_wide BEFORE UPDATE OR DELETE ON %1$s
+      WHEN (current_setting('accede.started', true) <> '' AND %2$s(%1$L::regclass))
+      EXECUTE FUNCTION suppress_redundant_updates_trigger() $sql$, name, recorder);
   END IF;
   -- Triggers fire in the order of their names, and this one must see what the others have assigned.
   -- It needs a function, because a condition cannot see the whole row if it has generated columns.
@@ -114,10 +129,11 @@ BEGIN
   EXECUTE format($sql$
     CREATE OR REPLACE TRIGGER zz_accede_capture_attempt BEFORE INSERT ON %s FOR EACH ROW
     WHEN (current_setting('accede.started', true) NOT IN ('', 'library')) EXECUTE FUNCTION %s() $sql$, name, recorder);
-  FOR event, images IN VALUES
-    ('insert', 'NULL, record_send(NEW.*)'),
-    ('update', 'record_send(OLD.*), record_send(NEW.*)'),
-    ('delete', 'record_send(OLD.*), NULL')
+  -- Each statement pays for parsing a condition, so only those that gain from it get the shortcut.
+  FOR event, places, images IN VALUES
+    ('insert', NULL, 'NULL, record_send(NEW.*)'),
+    ('update', CASE WHEN has_toast THEN 'OLD.ctid, NEW.ctid' END, 'record_send(OLD.*), record_send(NEW.*)'),
+    ('delete', 'OLD.ctid, NULL', 'record_send(OLD.*), NULL')
   LOOP
     PERFORM accede_capture.claim(name, 'accede_capture_' || event);
     -- The table is a constant because tableoid can be 0 in a condition. The trigger's function
@@ -125,9 +141,12 @@ BEGIN
     EXECUTE format($sql$
       CREATE OR REPLACE TRIGGER accede_capture_%2$s AFTER %2$s ON %1$s FOR EACH ROW
       WHEN ((current_setting('accede.xid', true) <> '' OR current_setting('accede.started', true) <> '')
-            AND %4$s(%1$L::regclass, %3$s))
+            %5$s AND %4$s(%1$L::regclass, %3$s))
       EXECUTE FUNCTION suppress_redundant_updates_trigger();
-      ALTER TABLE %1$s ENABLE ALWAYS TRIGGER accede_capture_%2$s $sql$, name, event, images, recorder);
+      ALTER TABLE %1$s ENABLE ALWAYS TRIGGER accede_capture_%2$s $sql$, name, event, images, recorder,
+      CASE WHEN places IS NOT NULL THEN format(
+        $sql$ AND ((current_setting('accede.shortcut', true) <> '') IS NOT TRUE OR %s(%L::regclass, %s)) $sql$,
+        recorder, name, places) END);
   END LOOP;
 END $$;
 

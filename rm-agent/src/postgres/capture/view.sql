@@ -7,6 +7,11 @@ SELECT c.oid::regclass AS name, s.state, CASE
   WHEN NOT has_schema_privilege(n.oid, 'USAGE') THEN NULL
   WHEN s.state = 'kept' AND NOT EXISTS (
     SELECT FROM accede_capture.triggers t WHERE t.table_id = c.oid AND t.name = 'accede_capture_kept') THEN 'mark'
+  -- It has an earlier capture, or has since got a TOAST table.
+  WHEN s.state = 'captured' AND NOT EXISTS (
+    SELECT FROM accede_capture.triggers t WHERE t.table_id = c.oid AND CASE c.reltoastrelid
+      WHEN 0 THEN t.name = 'accede_capture_delete' AND pg_get_triggerdef(t.id) LIKE '%accede.shortcut%'
+      ELSE t.name = 'accede_capture_wide' END) THEN 'install'
   -- Its triggers call a function in another schema, so a dump of its own could not be restored.
   WHEN s.state = 'captured' AND accede_capture.recorder(c.oid) <> 'accede_capture.record' AND EXISTS (
     SELECT FROM accede_capture.triggers t

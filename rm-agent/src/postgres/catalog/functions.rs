@@ -61,9 +61,8 @@ WITH RECURSIVE used(oid) AS (
   JOIN pg_catalog.pg_depend d ON d.classid = 'pg_catalog.pg_rewrite'::regclass AND d.objid = r.oid
        AND d.refclassid = 'pg_catalog.pg_class'::regclass
 ), views AS (
-  SELECT used.oid, pg_catalog.pg_get_viewdef(used.oid) AS text FROM used
-  JOIN pg_catalog.pg_class c ON c.oid = used.oid
-  WHERE c.relkind = 'v' AND c.relnamespace <> 'pg_catalog'::regnamespace
+  SELECT c.oid, pg_catalog.pg_get_viewdef(c.oid) AS text FROM pg_catalog.pg_class c
+  WHERE c.oid = ANY (ARRAY(TABLE used)) AND c.relkind = 'v' AND c.relnamespace <> 'pg_catalog'::regnamespace
 )
 SELECT p.proname::text FROM views
 JOIN pg_catalog.pg_rewrite r ON r.ev_class = views.oid

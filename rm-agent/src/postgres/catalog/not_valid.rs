@@ -11,6 +11,9 @@ CROSS JOIN LATERAL (VALUES (k.conrelid, k.conkey), (k.confrelid, k.confkey)) s(i
 JOIN pg_catalog.pg_attribute used ON used.attrelid = s.id
 JOIN pg_catalog.pg_attribute a ON a.attrelid = s.id
 WHERE NOT k.convalidated AND s.id = ANY ($1::int8[]::oid[])
+  -- Only the dependencies have an index for both ends of a foreign key.
+  AND k.oid = ANY (ARRAY(SELECT d.objid FROM pg_catalog.pg_depend d
+                         WHERE d.refclassid = 'pg_catalog.pg_class'::regclass AND d.refobjid = ANY ($1::int8[]::oid[])))
   AND coalesce((to_jsonb(k) ->> 'conenforced')::boolean, true)
   AND a.attnum > 0 AND NOT a.attisdropped AND a.attgenerated = ''
   -- The whole row and a generated column may depend on any column.

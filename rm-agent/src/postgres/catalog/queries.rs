@@ -79,7 +79,7 @@ FROM pg_catalog.pg_class c JOIN pg_catalog.pg_namespace n ON n.oid = c.relnamesp
 -- catalogs, and compile the query.
 CROSS JOIN LATERAL (
   SELECT ARRAY(SELECT relid::oid FROM pg_catalog.pg_partition_tree(c.oid)) OFFSET 0) tree(ids)
-WHERE c.oid = to_regclass($1)";
+WHERE c.oid = (SELECT to_regclass($1))";
 
 /// The select list that [`ValueKind`](super::constraints::ValueKind) reads for `a`, an attribute of
 /// a table or an index that is compared with the given collation. Requires `type_of_value!`.
@@ -126,8 +126,8 @@ macro_rules! type_of_value {
          bool_or(y.typname IN ('tsquery', 'circle')
                  OR y.typtype = 'b' AND y.oid >= 16384 AND y.typcategory <> 'A'
                     AND y.typname NOT IN ('citext', 'hstore', 'ltree', 'vector')
-                 OR y.oid IN (SELECT contypid FROM pg_catalog.pg_constraint
-                              WHERE NOT convalidated) IS TRUE) AS may_be_refused,
+                 OR (SELECT bool_or(NOT convalidated) FROM pg_catalog.pg_constraint
+                     WHERE contypid = y.oid) IS TRUE) AS may_be_refused,
          bool_and(y.typtype <> 'b' OR y.typcategory = 'A' AND y.typelem <> 0
                   -- Uncorrelated, to keep the estimated cost below the threshold for JIT. Support
                   -- function 2 is the extended hash, which PostGIS does not have.
@@ -146,7 +146,7 @@ macro_rules! type_of_value {
                       WHEN d.typtype = 'd' THEN e.typtype ELSE d.typtype END::text
           FROM pg_catalog.pg_type d LEFT JOIN pg_catalog.pg_type e ON e.oid = d.typbasetype
           WHERE d.oid = a.atttypid) AS kind
-  FROM parts JOIN pg_catalog.pg_type y ON y.oid = parts.id
+  FROM pg_catalog.pg_type y WHERE y.oid = ANY (ARRAY(TABLE parts))
 ) v"
     };
 }
@@ -189,13 +189,15 @@ SELECT a.attname::text, quote_ident(tn.nspname) || '.' || quote_ident(t.typname)
        v.has_xml AND v.base <> 142 AND t.oid <> 143,
        ",
     value_kind!("a.attcollation"),
-    ", v.may_be_refused AND a.attgenerated = ''
+    ", v.may_be_refused AND a.attgenerated = '',
+       a.attlen = -1 AND t.typcategory NOT IN ('N', 'I', 'R')
+         AND NOT (t.typcategory = 'S' AND a.atttypmod BETWEEN 0 AND 1028)
 FROM pg_catalog.pg_attribute a
 JOIN pg_catalog.pg_type t ON t.oid = a.atttypid
 JOIN pg_catalog.pg_namespace tn ON tn.oid = t.typnamespace
 ",
     type_of_value!(),
     "
-WHERE a.attrelid = $1::int8::oid AND a.attnum > 0 AND NOT a.attisdropped
+WHERE a.attrelid = (SELECT $1::int8::oid) AND a.attnum > 0 AND NOT a.attisdropped
 ORDER BY a.attnum"
 );

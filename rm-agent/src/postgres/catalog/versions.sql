@@ -36,8 +36,7 @@ SELECT concat_ws(' ', c.oid, current_user, current_schemas(false), row_security_
      UNION ALL SELECT xmin FROM pg_catalog.pg_cast WHERE oid >= 16384
      UNION ALL SELECT xmin FROM pg_catalog.pg_namespace WHERE NOT starts_with(nspname, 'pg_')
      UNION ALL SELECT xmin FROM pg_catalog.pg_class WHERE relname = 'undo_log') catalog(written_by)))
--- The subquery hides the number of names, so that one cached plan serves all calls, without JIT.
-FROM unnest((SELECT $1::text[])) WITH ORDINALITY asked(name, place)
+FROM {names} asked(name, place)
 -- A name in a schema that the role may not use would fail the whole query.
 CROSS JOIN LATERAL (
   SELECT CASE WHEN cardinality(parts) = 1 OR has_schema_privilege(to_regnamespace(quote_ident(parts[1])), 'USAGE') IS NOT FALSE

@@ -83,7 +83,7 @@ impl RenewalTarget {
         pooled.mark_dirty();
         // A table that a migration has locked must not tie up a connection that phase two needs.
         let begin = format!(
-            "BEGIN; SET LOCAL lock_timeout = {}",
+            "BEGIN; SET LOCAL lock_timeout = {}; SET LOCAL jit = off",
             limits::MIN_LOCK_TIMEOUT.as_millis()
         );
         let begin = sqlx::raw_sql(AssertSqlSafe(begin)).execute(pooled.get());

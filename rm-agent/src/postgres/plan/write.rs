@@ -25,8 +25,10 @@ use crate::{
 /// A write that is rewritten to return its row images.
 #[derive(Debug)]
 pub(crate) struct WritePlan {
-    pub(in crate::postgres) sql: Arc<str>,
     pub(in crate::postgres) table: Arc<Table>,
+    pub(in crate::postgres) imaging: Imaging,
+    /// A cheaper form of an INSERT or a DELETE whose images are not recorded.
+    pub(in crate::postgres) for_keys: Option<Imaging>,
     pub(in crate::postgres) has_before: bool,
     pub(in crate::postgres) has_after: bool,
     /// The before image is returned as text, next to the time at which the statement began.
@@ -51,6 +53,13 @@ pub(crate) struct WritePlan {
     pub(in crate::postgres) hides_writes: bool,
     /// See [`Plan::needs_more_privileges`].
     pub(super) needs_more_privileges: bool,
+}
+
+/// The text of a rewritten statement, and its table as the images show it.
+#[derive(Debug)]
+pub(in crate::postgres) struct Imaging {
+    pub(in crate::postgres) sql: Arc<str>,
+    pub(in crate::postgres) table: Arc<Table>,
 }
 
 impl Planning<'_> {
@@ -87,15 +96,28 @@ impl Planning<'_> {
         let is_blind = write.kind == WriteKind::Insert && write.returning.is_none();
         let needs_more_privileges = !info.may_read || info.row_security && is_blind;
         let reads = write.from.is_some() || has_word(sql, &["select"]);
+        let mut imaged = Arc::clone(table);
+        if write.kind == WriteKind::Update && !self.planner.shared.allowed.full_images {
+            imaged = without_untouched(&info, write, &operation);
+        }
+        let for_keys = (write.assigned.is_empty() && !info.large.is_empty()).then(|| {
+            let table = info.for_keys();
+            let sql = rewrite(sql, write, &table).sql.into();
+            Imaging { sql, table }
+        });
         let Rewritten {
             sql,
             has_before,
             has_after,
             captured,
-        } = rewrite(sql, write, table);
+        } = rewrite(sql, write, &imaged);
         Ok(Plan::Write(Box::new(WritePlan {
-            sql: sql.into(),
             table: Arc::clone(table),
+            imaging: Imaging {
+                sql: sql.into(),
+                table: imaged,
+            },
+            for_keys,
             has_before,
             has_after,
             captured,
@@ -272,6 +294,30 @@ impl Planning<'_> {
             (Err(error), _) => Err(error),
         }
     }
+}
+
+/// The table without the large columns that an UPDATE certainly leaves alone.
+fn without_untouched(
+    info: &TableInfo,
+    write: &WriteStatement,
+    operation: &RowOperation,
+) -> Arc<Table> {
+    // PostgreSQL's own triggers for this type are not among the table's.
+    const TSVECTOR: u32 = 3614;
+    let (table, triggers) = (&info.table, operation.fires(info));
+    let may_change = |&position: &usize| {
+        let column = &table.columns[position];
+        write.assigned.iter().any(|name| **name == *column.name)
+            || triggers.iter().any(|it| it.may_change(&column.name))
+            || column.type_oid == TSVECTOR && !column.generated
+    };
+    // An undo deletes and inserts a row whose key has changed.
+    let may_move = |position: &usize| may_change(position) || table.columns[*position].generated;
+    let is_known = |name: &String| table.column(name).is_some();
+    if table.key.iter().any(may_move) || !write.assigned.iter().all(is_known) {
+        return Arc::clone(table);
+    }
+    table.leaving_out(info.large.iter().copied().filter(|it| !may_change(it)))
 }
 
 /// An UPDATE cannot restore the value of a GENERATED ALWAYS AS IDENTITY column.

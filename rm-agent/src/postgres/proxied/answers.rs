@@ -138,6 +138,6 @@ impl Local<'_> {
         if tables.is_empty() {
             return Ok(());
         }
-        self.wait_for_tables(Some(tables)).await
+        self.wait_for_tables(tables).await
     }
 }

@@ -17,7 +17,7 @@ use crate::{
     error::Error,
     postgres::{
         capture::{BULK, notes, report::Report},
-        undecided::{self, Concern},
+        undecided::{self, Concern, Unknown},
         undone,
     },
     registrar::RowLocks,
@@ -48,6 +48,7 @@ impl Local<'_> {
             // tables, and `Report::read` refuses all other writes.
             report = Some(Report::read(&self.proxied.pool, &rows, false).await?);
         }
+        let mut bulk = rows.iter().find(|(kind, _)| *kind == BULK).map(|row| row.1);
         match self.touched(&rows, report).await {
             Some(touched) => {
                 let (locks, orphans) = (RowLocks::from(&touched), touched.orphans());
@@ -55,21 +56,38 @@ impl Local<'_> {
                     locks: &locks,
                     orphans,
                 };
-                if self
-                    .commit_if_unconcerned(connection, &concern, label(&rows))
-                    .await?
+                self.note_collisions(&locks);
+                if bulk.is_none()
+                    && (self.commit_if_unconcerned(connection, &concern, label(&rows))).await?
                 {
                     return Ok(());
                 }
                 self.wait_for_written(locks, orphans).await?;
             }
-            None => self.wait_for_tables(None).await?,
+            None => bulk = Some(""),
+        }
+        if let Some(tables) = bulk {
+            let tables: Option<Vec<i64>> = tables.split(' ').map(|it| it.parse().ok()).collect();
+            self.wait_for_writers(Unknown::Written(tables.as_deref()))
+                .await?;
         }
         let committed = connection.ask(&[request("COMMIT")]).await;
         committed.map(drop).map_err(committing)
     }
 
-    /// The keys of the written rows; `None` if they are unknown. Such a write is not refused,
+    fn note_collisions(&self, locks: &RowLocks) {
+        let pool = &self.proxied.pool;
+        if let (Some((statement, table)), Some(turns)) =
+            (&self.open.unnamed, pool.registrar().turns())
+        {
+            let rows = turns.taken_among(pool.resource(), table, &locks.exclusive);
+            if !rows.is_empty() {
+                self.proxied.collisions.note(*statement, rows);
+            }
+        }
+    }
+
+    /// The keys of the noted rows; `None` if they are unknown. Such a write is not refused,
     /// because nothing has to be undone. `report` is the result of reading `rows`, if the caller
     /// has it.
     async fn touched(
@@ -77,9 +95,6 @@ impl Local<'_> {
         rows: &[(&str, &str)],
         report: Option<Report<'_>>,
     ) -> Option<Changes> {
-        if rows.iter().any(|(kind, _)| *kind == BULK) {
-            return None;
-        }
         let (proxied, pool) = (self.proxied, &self.proxied.pool);
         let read = async {
             let report = match report {
@@ -128,6 +143,9 @@ impl Local<'_> {
             return Ok(());
         }
         if self.branch.xid.is_none() {
+            if self.proxied.pool.is_free_in_crowd(&locks).await {
+                return undone::check_basis(&self.proxied.pool, &self.branch.basis).await;
+            }
             let condition = Concern {
                 locks: &locks,
                 orphans,
@@ -150,15 +168,19 @@ impl Local<'_> {
     }
 
     /// Waits for the undecided writers of the tables with these hashes, and fails if one was undone
-    /// since the local transaction began. With `None`, it only waits, for those of all tables.
-    pub(super) async fn wait_for_tables(&mut self, tables: Option<Vec<i64>>) -> Result<(), Error> {
+    /// since the local transaction began.
+    pub(super) async fn wait_for_tables(&mut self, tables: Vec<i64>) -> Result<(), Error> {
+        self.wait_for_writers(Unknown::Searched(&tables)).await?;
+        self.branch.basis.keys = tables;
+        undone::check_basis(&self.proxied.pool, &self.branch.basis).await
+    }
+
+    async fn wait_for_writers(&mut self, rows: Unknown<'_>) -> Result<(), Error> {
         let proxied = self.proxied;
-        let wait = undecided::wait(&self.branch, tables.as_deref(), |condition| {
+        let wait = undecided::wait(&self.branch, rows, |condition| {
             proxied.undecided(condition, "")
         });
-        unless_canceled(&mut self.canceled, wait).await?;
-        self.branch.basis.keys = tables.unwrap_or_default();
-        undone::check_basis(&proxied.pool, &self.branch.basis).await
+        unless_canceled(&mut self.canceled, wait).await
     }
 }
 

@@ -33,7 +33,7 @@ impl Proxied {
         snapshot: Option<&str>,
     ) -> Option<Request> {
         let facts = self.facts.get()?;
-        if self.refused.has(label) {
+        if self.refused.has(label) || self.pool.is_crowded() {
             return None;
         }
         let (mut words, mut bytes_left) = (BTreeSet::new(), limits::SHORTCUT_TEXT_BYTES);
@@ -94,7 +94,7 @@ impl Local<'_> {
         let (Some(facts), Some(keys)) = (proxied.facts.get(), keys) else {
             return Ok(false);
         };
-        if proxied.refused.has(label) {
+        if proxied.refused.has(label) || proxied.pool.is_crowded() {
             return Ok(false);
         }
         let check = format!(

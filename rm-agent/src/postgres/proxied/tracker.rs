@@ -6,7 +6,7 @@ use std::{collections::BTreeSet, sync::Arc, time::Instant};
 use accede_proto::Xid;
 use parking_lot::Mutex;
 
-use super::{Local, Proxied};
+use super::{Local, Proxied, collisions::fingerprint};
 use crate::{
     at::{
         access::{Access, Locking, Names, Syntax},
@@ -70,6 +70,8 @@ pub(super) struct Open {
     locked: Vec<Locked>,
     /// A snapshot from just before the commit, if there are `locked` reads.
     pub(super) before_commit: Option<Snapshot>,
+    /// The fingerprint and the table of the first ordinary write that does not name its rows.
+    pub(super) unnamed: Option<(u64, String)>,
     /// The text and the values of a statement that waits for the definition of its table.
     deferred: Option<(String, Option<Vec<u8>>)>,
 }
@@ -220,10 +222,22 @@ impl Open {
         let (pool, sql) = (&proxied.pool, sent.sql.unwrap_or_default());
         let parameters = || sent.values.and_then(parameters).unwrap_or_default();
         let keys = table.and_then(|table| access.keys(sql, table, parameters));
+        let mut expected = None;
+        if let (None, None, None, Locking::Write, Some(table)) = (
+            sent.xid,
+            &keys,
+            &self.unnamed,
+            access.locking,
+            &access.table,
+        ) {
+            let statement = fingerprint(sent);
+            self.unnamed = Some((statement, table.name.to_lowercase()));
+            expected = proxied.collisions.rows_of(statement);
+        }
         let upcoming = Upcoming {
             xid: sent.xid,
             access,
-            keys: keys.as_ref(),
+            keys: keys.as_ref().or(expected.as_ref()),
             has_child: false,
             wait_limit: (self.session_timeouts)
                 .cap(pool.lock_wait().saturating_sub(limits::LOCK_WAIT_MARGIN)),
@@ -237,6 +251,9 @@ impl Open {
             }
             false => Start::Now,
         };
+        if expected.is_some() {
+            self.turns.note_unknown_rows(access);
+        }
         if start != Start::Now {
             let has_read = sent.xid.and_then(|xid| pool.first_reads().first(xid));
             self.basis.spans_wait |= self.renewed_at.is_some() || has_read.is_some();

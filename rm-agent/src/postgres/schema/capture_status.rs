@@ -53,7 +53,7 @@ pub(super) async fn problem_and_kept_tables(
              'the schema accede_capture is missing, as it is after a dump of other schemas' END
            WHEN n.nspacl IS NULL OR NOT readable THEN
              'the grants of the schema accede_capture are missing, as they are after a dump without privileges'
-           WHEN NOT EXISTS (SELECT FROM pg_catalog.pg_proc WHERE proname = 'pin_formats' AND pronamespace = n.oid)
+           WHEN NOT EXISTS (SELECT FROM pg_catalog.pg_proc WHERE proname = 'drop_notes' AND pronamespace = n.oid)
              THEN 'the capture is that of an earlier version' END,
            coalesce(readable, n.oid IS NOT NULL OR NOT EXISTS (SELECT {WRAPPERS}))
          FROM (SELECT) one LEFT JOIN pg_catalog.pg_namespace n ON n.nspname = 'accede_capture'

@@ -344,7 +344,7 @@ async fn rewritten_statements_use_no_sequential_scan() {
             .await
             .expect("planned");
         let sql = match &*plan {
-            super::super::plan::Plan::Write(plan) => &plan.sql,
+            super::super::plan::Plan::Write(plan) => &plan.imaging.sql,
             super::super::plan::Plan::Locking { sql, .. } => sql,
             _ => {
                 panic!("{sql} is neither a write nor a locking read")

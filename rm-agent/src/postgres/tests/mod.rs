@@ -12,6 +12,7 @@ mod executor;
 mod fence;
 mod held_waits;
 mod images;
+mod large_values;
 mod lock_strength;
 mod locking;
 mod merging;

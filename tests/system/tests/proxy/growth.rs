@@ -4,7 +4,8 @@
 use accede_proto::v1::Status;
 use accede_rm_agent::schema;
 use accede_test_servers::{postgres::Postgres, until};
-use anyhow::{Result, ensure};
+use anyhow::{Context as _, Result, ensure};
+use rustix::process::Signal;
 
 use crate::fixture::{Fixture, TAKE};
 
@@ -69,4 +70,78 @@ async fn branch_with_too_many_rows_is_refused_while_its_statement_runs() -> Resu
     assert!(client.run(endless).await?.contains("54000"));
     assert!(client.error.contains("10000 rows"), "{}", client.error);
     Ok(())
+}
+
+#[tokio::test]
+async fn large_values_that_a_branch_leaves_alone_count_toward_no_limit() -> Result<()> {
+    let f = Fixture::new().await?;
+    // In a partition, the capture cannot avoid reading them.
+    let pages =
+        "CREATE TABLE page (id int PRIMARY KEY, views int, body text) PARTITION BY HASH (id);
+        CREATE TABLE part PARTITION OF page FOR VALUES WITH (MODULUS 1, REMAINDER 0);
+        INSERT INTO page SELECT id, 0, repeat('x', 100000) FROM generate_series(1, 700) id";
+    f.client().await?.ok(&[pages]).await?;
+    schema::capture(&f.url, &[]).await?;
+    let (proxy, xid) = (f.proxy(&[]).await?, f.begin().await?);
+    let mut client = proxy.client_in(xid).await?;
+    client.ok(&["UPDATE page SET views = 1"]).await?;
+    f.roll_back(xid).await?;
+    let restored = "SELECT count(*) FROM page WHERE views = 0 AND length(body) = 100000";
+    assert_eq!(f.number(restored).await?, 700);
+    Ok(())
+}
+
+#[tokio::test]
+async fn ordinary_bulk_write_waits_only_for_what_it_may_have_met() -> Result<()> {
+    const LAST: &str = "UPDATE big SET n = 7 WHERE id = 15000";
+    let f = Fixture::new().await?;
+    let big = "CREATE TABLE big (id int PRIMARY KEY, n int);
+        INSERT INTO big SELECT generate_series(1, 15000), 0";
+    let mut direct = f.client().await?;
+    direct.ok(&[big]).await?;
+    schema::capture(&f.url, &[]).await?;
+    let proxy = f.proxy(&["--lock-wait", "2s"]).await?;
+    let (mut bulk, xid) = (proxy.marked_client().await?, f.begin().await?);
+    let mut branch = proxy.client_in(xid).await?;
+    branch.ok(&[TAKE]).await?;
+    bulk.ok(&["BEGIN", "UPDATE big SET n = 1"]).await?;
+    let noted = "SELECT WHERE EXISTS (SELECT FROM accede_capture.notes())";
+    assert_eq!(bulk.run(noted).await?, "SELECT 0, open");
+    bulk.ok(&["COMMIT"]).await?;
+
+    // The branch commits a row after the write has stopped noting its own.
+    direct.ok(&["SELECT pg_advisory_lock(1)"]).await?;
+    let pausing = "UPDATE big SET n = CASE id WHEN 14000 THEN length(pg_advisory_xact_lock(1)::text) ELSE 2 END";
+    bulk.query(pausing).send().await?;
+    f.session("wait_event = 'advisory'").await?;
+    branch.ok(&[LAST]).await?;
+    direct.ok(&["SELECT pg_advisory_unlock(1)"]).await?;
+    assert_eq!(bulk.answer().await?, "error 40001, idle");
+
+    // Now the table has an undecided row from the start.
+    bulk.ok(&["UPDATE big SET n = 3 WHERE id < 15000"]).await?;
+    assert_eq!(bulk.run("DELETE FROM big").await?, "error 40000, idle");
+    f.roll_back(xid).await?;
+    assert_eq!(f.number("SELECT n FROM big WHERE id = 15000").await?, 1);
+    Ok(())
+}
+
+#[tokio::test]
+async fn ordinary_write_in_a_crowd_waits_for_undecided_rows_and_survives_a_hung_coordinator()
+-> Result<()> {
+    const FREE: &str = "UPDATE stock SET count = 5 WHERE product = 2";
+    let f = Fixture::without_queues().await?;
+    let (proxy, xid) = (f.proxy(&["--lock-wait", "2s"]).await?, f.begin().await?);
+    let (mut branch, mut ordinary) = (proxy.client_in(xid).await?, proxy.marked_client().await?);
+    branch.ok(&[TAKE; 260]).await?;
+    ordinary.ok(&[FREE; 50]).await?;
+    assert_eq!(ordinary.run(TAKE).await?, "error 40000, idle");
+    let next = "SELECT FROM stock WHERE product < 3 FOR UPDATE SKIP LOCKED";
+    assert_eq!(ordinary.run(next).await?, "SELECT 1, idle");
+    assert_eq!(branch.run(next).await?, "SELECT 2, idle");
+    let coordinator = f.coordinator.as_ref().context("it is running")?;
+    coordinator.signal(Signal::STOP)?;
+    let written = ordinary.ok(&[FREE; 2]).await;
+    coordinator.signal(Signal::CONT)?;
+    written
 }

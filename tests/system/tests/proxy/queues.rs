@@ -176,3 +176,26 @@ async fn hung_coordinator_stops_no_ordinary_write_to_a_free_row_of_a_busy_table(
     assert!(answer?.contains("UPDATE 1"));
     readiness.map(drop)
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn ordinary_write_that_has_met_a_busy_row_waits_for_its_turn_the_next_time() -> Result<()> {
+    const RESTOCK: &str = "UPDATE stock SET count = count + 10 WHERE product < 3";
+    let f = Fixture::new().await?;
+    let proxy = f.proxy(&[]).await?;
+    let mut ordinary = proxy.marked_client().await?;
+    let first = f.begin().await?;
+    proxy.client_in(first).await?.ok(&[TAKE]).await?;
+    ordinary.query(RESTOCK).send().await?;
+    f.until_lock_wait().await?;
+    f.roll_back(first).await?;
+    assert_eq!(ordinary.answer().await?, "error 40001, idle");
+
+    let second = f.begin().await?;
+    proxy.client_in(second).await?.ok(&[TAKE]).await?;
+    ordinary.query(RESTOCK).send().await?;
+    assert!(ordinary.is_silent_for(Duration::from_millis(300)).await);
+    f.roll_back(second).await?;
+    assert_eq!(ordinary.answer().await?, "UPDATE 2, idle");
+    assert_eq!(f.count().await?, 110);
+    Ok(())
+}

@@ -419,7 +419,7 @@ async fn capture_that_depends_on_settings_is_refused() -> Result<()> {
     let f = Fixture::new().await?;
     f.client()
         .await?
-        .ok(&["DROP FUNCTION accede_capture.pin_formats"])
+        .ok(&["DROP FUNCTION accede_capture.drop_notes"])
         .await?;
     let output = f.spawn(&f.url, &[])?.refusal().await?;
     assert!(output.contains("earlier version"), "{output}");

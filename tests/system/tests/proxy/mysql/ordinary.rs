@@ -257,3 +257,67 @@ async fn second_write_passes_other_rows_that_became_undecided_after_the_first() 
     let (mut client, _) = after_unseen_insert(&f, &other).await?;
     client.ok(&[TAKE, "COMMIT"]).await
 }
+
+#[tokio::test]
+async fn update_of_many_rows_ignores_an_undecided_row_that_it_does_not_match() -> Result<()> {
+    let f = Fixture::new(&["--lock-wait", "2s"]).await?;
+    let fill = format!(
+        "SET @n = 3; INSERT INTO stock SELECT @n := @n + 1, 0 FROM {TEN} a, {TEN} b, {TEN} c, {TEN} d"
+    );
+    f.direct().await?.run(&fill).await?;
+    f.undecided().await?;
+    let mut client = f.client_in("local").await?;
+    client
+        .ok(&["UPDATE stock SET count = 1 WHERE product > 1"])
+        .await
+}
+
+#[tokio::test]
+async fn write_in_a_crowd_still_waits_for_undecided_rows_and_keys() -> Result<()> {
+    let f = Fixture::without_queues(&["--lock-wait", "1s"]).await?;
+    let xid = f.undecided().await?;
+    let (mut branch, mut client) = (f.client_in(xid).await?, f.client_in("local").await?);
+    branch.ok(&[TAKE; 260]).await?;
+    branch
+        .ok(&[
+            "DELETE FROM item WHERE id = 2",
+            "INSERT INTO item (id) VALUES (7)",
+        ])
+        .await?;
+    client
+        .ok(&["UPDATE stock SET count = 5 WHERE product = 2"; 2])
+        .await?;
+    for sql in [
+        TAKE,
+        "INSERT INTO item (id, name) VALUES (8, 'b')",
+        "INSERT INTO part VALUES (8, 7)",
+        "UPDATE item SET price = 1 WHERE id = 2",
+    ] {
+        client.fails(sql, 1180).await?;
+    }
+    client
+        .ok(&["INSERT INTO item (id, name) VALUES (8, 'c')"])
+        .await?;
+    f.roll_back(xid).await
+}
+
+#[tokio::test]
+async fn search_in_a_crowd_of_other_tables_waits_only_for_its_own() -> Result<()> {
+    const PRICE: &str = "UPDATE item SET price = 2 WHERE price > 1";
+    let f = Fixture::without_queues(&["--lock-wait", "1s"]).await?;
+    let (crowd, xid) = (f.undecided().await?, f.begin().await?);
+    f.client_in(crowd).await?.ok(&[TAKE; 260]).await?;
+    let mut client = f.client_in("local").await?;
+    client.ok(&[PRICE; 2]).await?;
+
+    f.client_in(xid)
+        .await?
+        .run("UPDATE item SET price = 3 WHERE id = 1")
+        .await?;
+    client.fails(PRICE, 1180).await?;
+    let next = "SELECT id FROM item ORDER BY id LIMIT 1 FOR UPDATE SKIP LOCKED";
+    assert_eq!(client.value(next).await?, "2");
+    f.roll_back(xid).await?;
+    assert_eq!(client.value(next).await?, "1");
+    client.ok(&[PRICE]).await
+}

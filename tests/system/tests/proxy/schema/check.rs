@@ -141,6 +141,26 @@ async fn the_capture_of_an_earlier_version_is_reported_and_upgraded() -> Result<
 }
 
 #[tokio::test]
+async fn upgrade_of_capture_3_keeps_open_records_undoable() -> Result<()> {
+    let fixture = prepared().await?;
+    let url = &*fixture.url;
+    let (proxy, xid) = (fixture.proxy(&[]).await?, fixture.begin().await?);
+    proxy.client_in(xid).await?.ok(&[TAKE]).await?;
+    succeeds(&["capture", url, "--remove"])?;
+    run(&fixture, include_str!("capture_3.sql")).await?;
+    fails(&["check", url, "--proxy"], &["earlier version"])?;
+
+    let upgraded: Value = serde_json::from_str(&succeeds(&["capture", url, "--json"])?)?;
+    let tables = &upgraded["tables"];
+    ensure!(tables["added"] == tables["captured"], "{tables}");
+    ensure!(succeeds(&["capture", url])?.contains("(0 new)"));
+    proxy.client_in(xid).await?.ok(&[TAKE]).await?;
+    fixture.roll_back(xid).await?;
+    ensure!(fixture.count().await? == 100);
+    Ok(())
+}
+
+#[tokio::test]
 async fn every_foreign_key_between_captured_and_excluded_tables_is_reported() -> Result<()> {
     let fixture = prepared().await?;
     let url = &*fixture.url;

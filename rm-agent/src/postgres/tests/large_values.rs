@@ -1,0 +1,93 @@
+//! Tests that an UPDATE neither reads nor records the large values that it leaves alone.
+
+use sqlx::Postgres;
+
+use super::{
+    Fixture, captured,
+    suite::{
+        large::{COUNT, assert_large_values_survive, pages},
+        run,
+    },
+    xid,
+};
+
+/// Switches the capture on for the rest of a branch.
+const CAPTURE: &str = "DO $$ BEGIN END $$";
+
+#[tokio::test]
+async fn values_that_the_capture_leaves_out_are_restored() {
+    for change in [
+        "",
+        "CREATE UNIQUE INDEX ON page (slug, md5(body))",
+        "CREATE UNIQUE INDEX ON page (lower(slug)); ALTER TABLE page ADD gone text; ALTER TABLE page DROP gone",
+        "ALTER TABLE page ADD CHECK (body <> summary || 'y') NOT VALID",
+        "ALTER TABLE page ALTER body SET STORAGE MAIN, SET (toast_tuple_target = 8000)",
+    ] {
+        let f = captured(&format!("{}; {change}", pages::<Postgres>()), &[]).await;
+        assert_large_values_survive(&f, &[CAPTURE]).await;
+    }
+}
+
+#[tokio::test]
+async fn capture_takes_over_the_rows_of_a_parsed_update() {
+    let f = captured(&pages::<Postgres>(), &[]).await;
+    assert_large_values_survive(&f, &[COUNT, CAPTURE]).await;
+}
+
+#[tokio::test]
+async fn full_images_get_whole_rows_from_the_capture() {
+    let f = Fixture::with(&pages::<Postgres>(), |builder| builder.full_images()).await;
+    let installed = crate::schema::capture(&f.url, &[]).await;
+    installed.expect("the capture is installed");
+    assert_large_values_survive(&f, &[CAPTURE]).await;
+}
+
+#[tokio::test]
+async fn update_does_not_read_the_values_that_it_leaves_alone() {
+    const READ: &str = "SELECT pg_stat_get_xact_blocks_fetched(reltoastrelid) FROM pg_class WHERE relname = 'page'";
+    let f = Fixture::with(&pages::<Postgres>(), |builder| {
+        builder.allow_function("pg_stat_get_xact_blocks_fetched")
+    })
+    .await;
+    let installed = crate::schema::capture(&f.url, &[]).await;
+    installed.expect("the capture is installed");
+    for first in ["SELECT 1", CAPTURE] {
+        let mut branch = f.pool.begin_in(xid(1)).await.expect("begins");
+        run(&mut *branch, first).await.expect(first);
+        let mut blocks = Vec::new();
+        for sql in [
+            "UPDATE page SET summary = body WHERE id = 1",
+            "UPDATE page SET views = 1 WHERE id = 1",
+            "UPDATE page SET views = 1 WHERE id = 2",
+            "SELECT views FROM page FOR UPDATE",
+        ] {
+            run(&mut *branch, sql).await.expect(sql);
+            let read = sqlx::query_scalar::<_, i64>(READ).fetch_one(&mut *branch);
+            blocks.push(read.await.expect("reads"));
+        }
+        assert!(
+            blocks[0] > 0 && blocks[0] == blocks[3],
+            "{first}: {blocks:?}"
+        );
+        branch.rollback().await.expect("rolls back");
+    }
+}
+
+#[tokio::test]
+async fn value_that_a_trigger_changes_is_recorded() {
+    for body in [
+        "NEW.body := 'changed'; RETURN NEW",
+        "RETURN jsonb_populate_record(NEW, jsonb_build_object('bo' || 'dy', 'changed'))",
+    ] {
+        let f = Fixture::new(&format!(
+            "{}; CREATE FUNCTION edit() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN {body}; END $$;
+             CREATE TRIGGER edit BEFORE UPDATE ON page FOR EACH ROW EXECUTE FUNCTION edit()",
+            pages::<Postgres>()
+        ))
+        .await;
+        let before = f.dump("page").await;
+        f.branch(xid(1), &[COUNT]).await.expect(body);
+        f.roll_back(xid(1), 1).await.expect(body);
+        assert!(f.dump("page").await == before, "{body}");
+    }
+}
