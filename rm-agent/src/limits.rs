@@ -114,6 +114,9 @@ pub(crate) const MAX_ORDINARY_ROWS: usize = 100_000;
 /// then takes less time than reading the records.
 pub(crate) const CROWD: usize = 250;
 
+/// The same for the proxy on PostgreSQL, which can otherwise check a write within its commit.
+pub(crate) const SHORTCUT_CROWD: usize = 2_000;
+
 /// How long it waits for that answer before it reads the records after all.
 pub(crate) const CROWD_PATIENCE: Duration = Duration::from_millis(200);
 

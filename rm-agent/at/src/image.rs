@@ -103,21 +103,20 @@ fn take_i32(record: &Bytes, at: &mut usize) -> Result<i32, ImageError> {
     ))
 }
 
-/// A query that [leaves out](Table::left_out) columns returns their types instead, and then that of what
-/// follows the last column. Checks these, and gives the fields the form that the capture would.
-fn remove_type_checks(table: &Table, fields: &mut Vec<(u32, Value)>) -> Result<(), ImageError> {
+/// Gives the fields of a query that [leaves out](Table::left_out) values the form that the capture would.
+/// Its columns are followed by the type of what comes after them, which shows that their number is right.
+fn unwrap_fields(table: &Table, fields: &mut Vec<(u32, Value)>) -> Result<(), ImageError> {
     const VOID: u32 = 2278;
-    let end = table.columns.len();
-    let types = (table.left_out.iter()).map(|&column| (column, table.columns[column].type_oid));
-    for (column, expected) in types.chain([(end, VOID)]) {
-        match fields.get_mut(1 + column) {
-            Some(field) if field.1.as_deref() == Some(&expected.to_be_bytes()) => {
-                *field = (LEFT_OUT_TYPE, None);
-            }
-            _ => return Err(ImageError::ColumnsChanged),
-        }
+    let end = 1 + table.columns.len();
+    if end >= fields.len() || fields.remove(end).1.as_deref() != Some(&VOID.to_be_bytes()) {
+        return Err(ImageError::ColumnsChanged);
     }
-    fields.remove(1 + end);
+    for &column in &table.left_out {
+        fields[1 + column] = match &fields[1 + column].1 {
+            Some(record) => split_record(record)?.pop().ok_or(ImageError::Malformed)?,
+            None => (LEFT_OUT_TYPE, None),
+        };
+    }
     Ok(())
 }
 
@@ -142,7 +141,7 @@ impl RowImage {
     pub fn decode(table: &Table, record: &[u8]) -> Result<Self, ImageError> {
         let mut fields = split_record(record)?;
         if !table.left_out.is_empty() {
-            remove_type_checks(table, &mut fields)?;
+            unwrap_fields(table, &mut fields)?;
         }
         let texts = table.columns.iter().filter(|c| c.as_text).count();
         let style = usize::from(texts > 0);

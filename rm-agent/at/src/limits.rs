@@ -3,9 +3,9 @@
 /// Maximum length of an SQL text that is analyzed, in bytes.
 pub const MAX_SQL_BYTES: usize = 64 * 1024 * 1024;
 
-/// Maximum number of words, values and symbols in such a text. That is enough for an INSERT whose rows
-/// fill the largest undo record.
-pub const MAX_SQL_TOKENS: usize = 8 * 1024 * 1024;
+/// Maximum number of words, values and symbols in such a text. That is enough for an INSERT of 10,000
+/// rows with 200 columns.
+pub const MAX_SQL_TOKENS: usize = 4 * 1024 * 1024;
 
 /// The same for a statement that writes or locks, without an INSERT's rows of constants and parameters.
 /// Each takes several hundred bytes in the syntax tree.

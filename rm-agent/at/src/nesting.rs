@@ -68,17 +68,12 @@ pub(crate) fn read<T: Send>(
 }
 
 /// Like `read`, for a statement that the database has already accepted, so no depth limit applies.
-/// Returns `None` if the closure does, if the statement is too large, or if the stack cannot be
-/// allocated.
+/// Returns `None` if the closure does, or if the stack cannot be allocated.
 pub(crate) fn read_again<T: Send>(sql: &str, read: impl FnOnce() -> Option<T> + Send) -> Option<T> {
     // A text this short cannot exceed the safe depth, because each level of the tree needs at least
     // two characters: an operator and an operand.
     if sql.len() <= 2 * SAFE_DEPTH {
         return read();
-    }
-    // The first reading has left out constant rows, whose tree could take gigabytes.
-    if 2 * sql.matches(',').count() > limits::MAX_PARSED_TOKENS {
-        return None;
     }
     on_large_stack(read).ok()?
 }

@@ -149,7 +149,7 @@ pub struct Table {
     pub outgoing: Vec<OutgoingKey>,
     /// Columns that undo records always hold, in addition to those of `key` and `unique`.
     pub recorded: Vec<usize>,
-    /// Columns that a query for images does not read. See [`leaving_out`](Self::leaving_out).
+    /// Columns whose large values a query for images does not read. See [`leaving_out`](Self::leaving_out).
     pub left_out: Vec<usize>,
     /// On MariaDB and MySQL, `key` is the index named PRIMARY, not a unique index that replaces it.
     pub has_primary_index: bool,

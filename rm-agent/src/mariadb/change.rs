@@ -293,7 +293,7 @@ fn without_untouched(write: &Write, info: &TableInfo) -> Arc<Table> {
         let mut assigned = write.assigned.iter();
         assigned.any(|name| is_same_column(name, &table.columns[position].name))
     };
-    // An undo deletes and inserts a row whose key has changed.
+    // An undo deletes and inserts a row whose key has changed, and a cascade reads whole rows.
     let may_move = |position: &usize| {
         is_assigned(position)
             || table.columns[*position].generated
@@ -302,6 +302,7 @@ fn without_untouched(write: &Write, info: &TableInfo) -> Arc<Table> {
     if write.kind != WriteKind::Update
         || !info.triggers.is_empty()
         || table.key.iter().any(may_move)
+        || table.cascading_keys_for(|it| may_move(&it)).is_some()
     {
         return Arc::clone(table);
     }

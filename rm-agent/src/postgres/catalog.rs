@@ -52,6 +52,8 @@ pub(super) struct TableInfo {
     pub(super) has_capture: bool,
     /// The columns whose values may be large, so that it pays not to read them.
     pub(super) large: Vec<usize>,
+    /// The result of [`stamp_sql`], if the table has such columns.
+    pub(super) stamp: Option<i64>,
     /// Enabled triggers of the application.
     pub(super) triggers: Vec<Trigger>,
     /// The functions that the table's defaults and CHECK constraints call.
@@ -156,8 +158,13 @@ pub(super) async fn read_table(
     read_outgoing(connection, &mut table, &kinds).await?;
     not_valid::read_constrained(connection, &mut table).await?;
     let described = describe(connection, &table.schema, &table.name).await?;
-    let is_reliable = !described.as_ref().is_some_and(Described::has_composites)
-        && versions(connection, &names).await? == before;
+    let mut stamp = None;
+    if !large.is_empty() {
+        let query = sqlx::query_scalar(AssertSqlSafe(stamp_sql(&table)));
+        stamp = query.fetch_one(&mut *connection).await?;
+    }
+    let is_unchanged = versions(connection, &names).await? == before;
+    let is_reliable = is_unchanged && !described.as_ref().is_some_and(Described::has_composites);
     let definition = described.and_then(|described| described.definition(&table));
     table.definition = Some(definition.ok_or_else(|| Error::TableChanged {
         table: table.display_name(),
@@ -184,6 +191,7 @@ pub(super) async fn read_table(
         may_lock: row.try_get(15)?,
         has_capture: row.try_get(16)?,
         large,
+        stamp: stamp.filter(|_| is_unchanged),
         triggers,
         functions: json(&row, 9)?,
         is_alias: row.try_get::<&str, _>(3)? == "v"
@@ -191,6 +199,20 @@ pub(super) async fn read_table(
         row_type: (read_oid(&row, 13)?, read_oid(&row, 14)?),
         version: before.pop().filter(|_| is_reliable),
     }))
+}
+
+/// A query for a number that changes with what decides which columns an UPDATE changes: their names,
+/// and the table's triggers and their functions.
+pub(super) fn stamp_sql(table: &Table) -> String {
+    let storage = Vec::from_iter(table.storage.iter().map(u32::to_string)).join(",");
+    format!(
+        "SELECT pg_catalog.sum(pg_catalog.hashtext(part)) FROM (
+           SELECT attnum::text || attname::text FROM pg_catalog.pg_attribute WHERE attrelid = '{}'
+           UNION ALL
+           SELECT xmin::text || (SELECT xmin FROM pg_catalog.pg_proc WHERE oid = tgfoid)::text
+           FROM pg_catalog.pg_trigger WHERE tgrelid = ANY ('{{{storage}}}') AND NOT tgisinternal) parts(part)",
+        table.oid
+    )
 }
 
 fn json<T: serde::de::DeserializeOwned>(row: &PgRow, column: usize) -> Result<T, sqlx::Error> {

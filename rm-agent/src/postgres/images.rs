@@ -19,15 +19,20 @@ pub(super) fn images(
     table: &Table,
 ) -> Result<(Option<RowImage>, Option<RowImage>), sqlx::Error> {
     let mut column = row.len() - usize::from(plan.captured);
-    let after = plan
+    let mut after = plan
         .has_after
         .then(|| image(row, &mut column, table))
         .transpose()?;
     if !plan.captured {
-        let before = plan
+        let mut before = plan
             .has_before
             .then(|| image(row, &mut column, table))
             .transpose()?;
+        // A value that the write has left alone can be compressed in just one of the two.
+        if let (Some(before), Some(after)) = (&mut before, &mut after) {
+            before.complete_from(after);
+            after.complete_from(before);
+        }
         return Ok((before, after));
     }
     let began: String = row.try_get(row.len() - 1)?;

@@ -68,7 +68,7 @@ impl AtPool {
         let query = format!(
             "SET LOCAL enable_seqscan = off; SET LOCAL enable_bitmapscan = off; SET LOCAL jit = off; \
              SELECT FROM undo_log WHERE log_status = {UNDOABLE} LIMIT {}",
-            limits::CROWD + 1
+            limits::SHORTCUT_CROWD + 1
         );
         if let Ok(records) = self.read_undo_log(query).await {
             self.crowd().note_count(records.len());

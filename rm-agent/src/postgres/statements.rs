@@ -1,11 +1,12 @@
 //! Runs statements that write or lock rows, and reruns a statement if an undo may have restored a
 //! row that it did not find.
 
-use sqlx::{Row as _, postgres::PgQueryResult};
+use sqlx::{AssertSqlSafe, Row as _, postgres::PgQueryResult};
 
 use super::{
     AtConnection, AtPool, Statement, Step,
     cascade::delete,
+    catalog::stamp_sql,
     images::images,
     locking::LockingStatement,
     missed::{Attempt, constraint_failure},
@@ -252,6 +253,7 @@ impl AtConnection {
         };
         let statement = statement.with_images(&imaging.sql);
         let (mut found, mut is_outdated) = (plan.misses.begin(), false);
+        let mut has_left_out = false;
         let run = statement.run(self.pooled.get(), plan.returns, |row| {
             let (before, after) = match images(row, plan, &imaging.table) {
                 Err(error) if is_ordinary && holds_tracking_failure(&error) => {
@@ -263,6 +265,7 @@ impl AtConnection {
             };
             found.add(&plan.table, before.as_ref().or(after.as_ref()));
             if records {
+                has_left_out |= after.iter().any(|it| it.left_out().next().is_some());
                 changes
                     .record(&plan.table, before, after, plan.adds_only)
                     .map_err(Error::from)?;
@@ -275,6 +278,20 @@ impl AtConnection {
             changes.mark_incomplete();
             self.pool.planner().forget();
         }
+        if has_left_out && !is_ordinary {
+            self.check_stamp(plan).await?;
+        }
         Ok((steps, found))
+    }
+
+    /// Fails if a recent migration may have made a write change the values that it has not read.
+    async fn check_stamp(&mut self, plan: &WritePlan) -> Result<(), sqlx::Error> {
+        let query = sqlx::query_scalar(AssertSqlSafe(stamp_sql(&plan.table)));
+        let stamp: Option<i64> = query.fetch_one(self.pooled.get()).await?;
+        if stamp == plan.stamp {
+            return Ok(());
+        }
+        let table = plan.table.display_name();
+        Err(Error::TableChanged { table }.into())
     }
 }

@@ -26,7 +26,8 @@ divided by that on the direct connection. For the Rust library, what it adds to 
 time counts too. Results are medians over rounds, after one round to warm up.
 
 Jobs run in a global transaction that commits, unless their name says local or rollback. A direct
-connection commits all of them. The schema commands are compared with creating the tables.
+connection commits all of them. The schema commands are compared with creating the tables, and only
+the database's time counts for them.
 
 Examples:
   ./dev bench jobs

@@ -2,8 +2,8 @@
 //!
 //! Each image is one column, `ROW(t.tableoid, t.*)`, in PostgreSQL's binary record format. The
 //! record carries its own column types and always has the table's current columns, so a column that
-//! was just added cannot be missed. Of a column that is [left out](Table::left_out), it has only the
-//! type.
+//! was just added cannot be missed. A column that may be [left out](Table::left_out) is a record of
+//! its own, or NULL if its value is large.
 
 use std::fmt::Write as _;
 
@@ -69,6 +69,9 @@ pub fn image_of(table: &Table, reference: &str, home: &str) -> String {
     )
 }
 
+/// The stored size in bytes up to which a value is read in any case.
+const LARGE_VALUE: usize = 1_024;
+
 /// PostgreSQL's limit on the columns of a query.
 const MAX_OUTPUTS: usize = 1_664;
 
@@ -79,10 +82,16 @@ fn columns_of(table: &Table, reference: &str) -> String {
     }
     let count = table.columns.len();
     let field = |position| {
-        if position == count || table.left_out.contains(&position) {
-            format!("pg_catalog.pg_typeof(accede_c{position})")
+        let name = format!("accede_c{position}");
+        if position == count {
+            format!("pg_catalog.pg_typeof({name})")
+        } else if table.left_out.contains(&position) {
+            format!(
+                "CASE WHEN pg_catalog.pg_column_size({name}) > {LARGE_VALUE} THEN NULL \
+                 ELSE pg_catalog.record_send(ROW({name})) END"
+            )
         } else {
-            format!("accede_c{position}")
+            name
         }
     };
     Vec::from_iter((0..=count).map(field)).join(", ")

@@ -26,7 +26,7 @@ pub(crate) struct Crowd(Mutex<State>);
 
 #[derive(Debug, Default)]
 struct State {
-    is_crowded: bool,
+    records: usize,
     counted_at: Option<Instant>,
     writes_since_count: u32,
     /// The coordinator has not answered in time, and is left alone until then.
@@ -37,7 +37,7 @@ impl Crowd {
     /// Notes how many undo records are open.
     pub(crate) fn note_count(&self, records: usize) {
         let mut state = self.0.lock();
-        (state.is_crowded, state.counted_at) = (records > limits::CROWD, Some(clock::now()));
+        (state.records, state.counted_at) = (records, Some(clock::now()));
     }
 
     /// Notes an ordinary write, and returns whether the caller should have the records counted.
@@ -60,11 +60,16 @@ impl<DB: Dialect> AtPool<DB> {
 
     /// Whether an ordinary write should ask the coordinator before it reads the undo records.
     pub(crate) fn is_crowded(&self) -> bool {
+        self.has_crowd_of(limits::CROWD)
+    }
+
+    /// The same for a write for which that pays only with more than this many records.
+    pub(crate) fn has_crowd_of(&self, records: usize) -> bool {
         if self.crowd().is_count_due() {
             DB::count_open_records(self);
         }
         let state = self.crowd().0.lock();
-        state.is_crowded
+        state.records > records
             && (state.paused_until).is_none_or(|end| clock::now() >= end)
             && self.registrar().is_connected()
     }

@@ -152,6 +152,21 @@ pub(super) async fn values_that_an_update_leaves_unread_are_restored<DB: TestDat
     assert_large_values_survive(&Fixture::<DB>::new(&pages::<DB>()).await, &[]).await;
 }
 
+pub(super) async fn cascading_update_of_a_row_with_a_large_value_is_undone<DB: TestDatabase>() {
+    let f = Fixture::<DB>::new(&format!(
+        "{}; CREATE TABLE link (id INT PRIMARY KEY, slug VARCHAR(9),
+           FOREIGN KEY (slug) REFERENCES page (slug) ON UPDATE CASCADE);
+         INSERT INTO link VALUES (1, 'a')",
+        pages::<DB>()
+    ))
+    .await;
+    let before = f.dumps(&["page", "link"]).await;
+    let rename = "UPDATE page SET slug = CONCAT(slug, '2')";
+    f.branch(xid(1), &[COUNT, rename]).await.expect(rename);
+    f.roll_back(xid(1), 1).await.expect("undone");
+    assert!(f.dumps(&["page", "link"]).await == before);
+}
+
 pub(super) async fn insert_of_the_most_rows_may_have_sixty_columns<DB: TestDatabase>() {
     let columns = Vec::from_iter((1..60).map(|n| format!("c{n} INT"))).join(", ");
     let table = format!("CREATE TABLE wide (id INT PRIMARY KEY, {columns})");

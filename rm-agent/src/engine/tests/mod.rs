@@ -321,6 +321,7 @@ macro_rules! on_servers {
             large {
                 small_update_of_large_rows_fits_in_the_undo_record,
                 values_that_an_update_leaves_unread_are_restored,
+                cascading_update_of_a_row_with_a_large_value_is_undone,
                 insert_of_the_most_rows_may_have_sixty_columns,
                 many_rows_are_restored_whatever_their_order,
             }

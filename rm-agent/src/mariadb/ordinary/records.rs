@@ -31,6 +31,9 @@ use crate::{
 /// How many records one query fetches.
 const RECORDS_PER_READ: usize = 64;
 
+/// For how many sets of tables a listing is kept.
+const MOST_LISTINGS: usize = 64;
+
 /// The open records, by XID and branch.
 pub(in crate::mariadb) type Listing = Arc<BTreeMap<(i64, i32), Arc<OpenRecord>>>;
 
@@ -94,6 +97,8 @@ impl OpenRecord {
 #[derive(Debug, Default)]
 pub(in crate::mariadb) struct OpenRecords {
     listing: SharedRead<Listing>,
+    /// The last listing for each set of tables during a crowd, whose records need not be fetched again.
+    of_tables: Mutex<HashMap<Vec<String>, Listing>>,
     /// When a branch was last seen to write each table.
     written: Mutex<HashMap<Arc<str>, Instant>>,
 }
@@ -128,6 +133,9 @@ impl AtPool {
                 .read_open_records(all, known.unwrap_or_default())
                 .await?;
             self.crowd().note_count(listing.len());
+            if listing.len() <= limits::CROWD {
+                self.open_records().of_tables.lock().clear();
+            }
             Ok(listing)
         };
         self.open_records().listing.after(clock::now(), read).await
@@ -146,9 +154,16 @@ impl AtPool {
             Some(writers) if writers.is_empty() => Ok(Listing::default()),
             Some(writers) => {
                 let writers = Vec::from_iter(writers.iter().map(i64::to_string)).join(", ");
-                let known = self.open_records().last_listed();
-                self.read_open_records(&format!("xid IN ({writers})"), known)
-                    .await
+                let of_tables = &self.open_records().of_tables;
+                let known = of_tables.lock().get(tables).cloned().unwrap_or_default();
+                let condition = format!("xid IN ({writers})");
+                let listing = self.read_open_records(&condition, known).await?;
+                let mut of_tables = of_tables.lock();
+                if of_tables.len() >= MOST_LISTINGS {
+                    of_tables.clear();
+                }
+                of_tables.insert(tables.to_vec(), Arc::clone(&listing));
+                Ok(listing)
             }
         }
     }

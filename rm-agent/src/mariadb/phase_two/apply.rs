@@ -11,7 +11,9 @@ use futures_util::TryStreamExt as _;
 use sqlx::{Executor as _, MySqlConnection, mysql::MySqlArguments};
 
 use super::{
-    super::{Statement, codes, error_number, images, plan::Planner},
+    super::{
+        Statement, codes, error_number, failure::is_statement_level_error, images, plan::Planner,
+    },
     PhaseTwoError, failure, references,
     rows::Step,
     table::CurrentTable,
@@ -228,18 +230,17 @@ async fn apply_several(
         }
     }
     let table = &tables[first.table];
-    if let Some((sql, count)) = table.restore_together(steps) {
+    let together = table.restore_together(steps);
+    if let Some((sql, count)) = together.filter(|(sql, _)| sql.len() <= 4 * MESSAGE_BYTES) {
         let sql = sqlx::AssertSqlSafe(keys.apply_to(&sql));
         match connection.execute(sqlx::raw_sql(sql)).await {
             Ok(done) => {
                 let failure = table.changed_exactly(count, done.rows_affected()).err();
                 return (if failure.is_none() { count } else { 0 }, failure);
             }
-            Err(error) => match Failure::from(error) {
-                // The statement has had no effect. One for each row shows which is in the way.
-                Failure::Obstructed(_) => {}
-                failure @ Failure::Final(_) => return (0, Some(failure)),
-            },
+            // The statement has had no effect. One for each row shows which is in the way, if any.
+            Err(error) if is_statement_level_error(&error) => {}
+            Err(error) => return (0, Some(error.into())),
         }
     }
     let mut message = String::new();

@@ -33,11 +33,8 @@ impl CurrentTable {
         let targets = Vec::from_iter(steps.iter().filter_map(|it| it.target.as_ref()));
         match (current.len(), targets.len()) {
             (0, count) => Some((self.insert_all(&targets)?, count)),
-            (count, 0) => {
-                let (name, keys) = (&self.name, self.has_key_of(&current));
-                let sql = format!("DELETE {name} FROM {name} FORCE INDEX (PRIMARY) WHERE {keys}");
-                Some((sql, count))
-            }
+            // A DELETE ignores the hint.
+            (_, 0) => None,
             (count, _) => {
                 let count = count.min(MOST_UPDATED_ROWS);
                 Some((self.update_all(&current[..count], &targets)?, count))

@@ -14,6 +14,7 @@
 --   accede.tail      the latest notes of a large write, which are in no chunk yet
 --   accede.shortcut  'wide' (see large.sql), or the this_statement() of a table whose rows are not
 --                    noted (see local.sql)
+--   accede.copy      a this_statement() that has such rows, and whether it is a COPY, which skips none
 --   accede.chunks, accede.skips   the lengths of two series of notes; see append()
 CREATE OR REPLACE FUNCTION accede_capture.branch() RETURNS text LANGUAGE sql STABLE
 RETURN nullif(nullif(current_setting('accede.xid', true), ''), 'required');
@@ -94,7 +95,8 @@ DECLARE
   unused text;
 BEGIN
   IF tail = '' AND accede_capture.is_unnoted(home) THEN
-    RETURN false;
+    RETURN CASE WHEN old_row IS NULL AND current_setting('accede.attempt', true) <> ''
+      THEN set_config('accede.attempt', '', true) IS NULL ELSE false END;
   ELSIF octet_length(coalesce(old_row, new_row)) > 2048 THEN
     note := accede_capture.slim_note(home, old_row, new_row);
   ELSE
@@ -181,7 +183,8 @@ END $$;
 
 CREATE OR REPLACE FUNCTION accede_capture.record() RETURNS trigger LANGUAGE plpgsql AS $$
 DECLARE
-  unused text := CASE WHEN accede_capture.is_unnoted(TG_RELID) THEN ''
+  unused text := CASE
+    WHEN current_setting('accede.copy', true) = accede_capture.this_statement(0) || ' true' AND pg_trigger_depth() = 1 THEN ''
     ELSE accede_capture.record(TG_RELID, NEW::text)::text END;
 BEGIN
   RETURN NEW;

@@ -28,7 +28,11 @@ BEGIN
                    WHERE a.attnum = ANY (indkey) OR expressions ~ format(':varattno (0|%s) ', a.attnum))
         OR EXISTS (SELECT FROM pg_catalog.pg_constraint k WHERE k.conrelid = ANY (tables)
                    AND CASE k.contype WHEN 'f' THEN k.conrelid = home AND a.attnum = ANY (k.conkey)
-                       ELSE NOT k.convalidated END) THEN 'n'
+                       ELSE NOT k.convalidated END)
+        -- The check of a foreign key that is not validated may need the sources of a generated column.
+        OR EXISTS (SELECT FROM pg_catalog.pg_attribute g WHERE g.attrelid = home AND g.attgenerated <> '')
+          AND EXISTS (SELECT FROM pg_catalog.pg_trigger t WHERE t.tgrelid = ANY (tables)
+                      AND NOT (SELECT convalidated FROM pg_catalog.pg_constraint WHERE oid = t.tgconstraint)) THEN 'n'
       ELSE 's' END, '' ORDER BY a.attnum)
     FROM pg_catalog.pg_attribute a WHERE a.attrelid = home AND a.attnum > 0 AND NOT a.attisdropped);
 END $$;
@@ -175,8 +179,9 @@ BEGIN
 END $$;
 
 -- A trigger's condition calls this while accede.shortcut is set. Returns whether the whole rows must still be
--- recorded. A deleted row has no new position.
-CREATE OR REPLACE FUNCTION accede_capture.record(home regclass, old_place tid, new_place tid) RETURNS boolean
+-- recorded. A deleted row has no new position. The table comes last, so that a call with a table and two
+-- NULLs, as for a message, remains unambiguous.
+CREATE OR REPLACE FUNCTION accede_capture.record(old_place tid, new_place tid, home regclass) RETURNS boolean
 LANGUAGE plpgsql STABLE AS $$
 DECLARE
   wide text := current_setting('accede.wide', true);
@@ -196,4 +201,4 @@ END $$;
 
 GRANT EXECUTE ON FUNCTION accede_capture.column_roles, accede_capture.fields, accede_capture.slim_note,
   accede_capture.record(regclass), accede_capture.slim_query, accede_capture.read_new, accede_capture.read_slim,
-  accede_capture.record(regclass, tid, tid) TO PUBLIC;
+  accede_capture.record(tid, tid, regclass) TO PUBLIC;

@@ -29,9 +29,15 @@ BEGIN
 END $$;
 
 -- Lets the current statement write this table without notes. Returns false.
-CREATE OR REPLACE FUNCTION accede_capture.stop_noting(home oid) RETURNS boolean LANGUAGE sql
-RETURN concat(set_config('accede.shortcut', accede_capture.this_statement(home), true),
-  set_config('accede.tail', '', true), set_config('accede.unnoted', 'on', true)) IS NULL;
+CREATE OR REPLACE FUNCTION accede_capture.stop_noting(home oid) RETURNS boolean LANGUAGE plpgsql AS $$
+BEGIN
+  IF starts_with(current_setting('accede.copy', true), accede_capture.this_statement(0)) IS NOT TRUE THEN
+    PERFORM set_config('accede.copy', accede_capture.this_statement(0) || ' '
+      || (current_query() ~* '^[[:space:]]*copy[[:space:]]+["[:alpha:]][^;]*;?[[:space:]]*$'), true);
+  END IF;
+  RETURN concat(set_config('accede.shortcut', accede_capture.this_statement(home), true),
+    set_config('accede.tail', '', true), set_config('accede.unnoted', 'on', true)) IS NULL;
+END $$;
 
 -- Stops noting the rows of a statement in this table, and forgets the notes so far, if no rollback concerns
 -- the tables that the transaction has written. Returns whether it did. Only a branch that commits from now
@@ -40,7 +46,7 @@ CREATE OR REPLACE FUNCTION accede_capture.drop_notes(home oid) RETURNS boolean L
 DECLARE
   since pg_snapshot := coalesce(nullif(current_setting('accede.snapshot', true), '')::pg_snapshot, pg_current_snapshot());
 BEGIN
-  IF to_regprocedure('accede_is_undecided(pg_snapshot, bigint[])') IS NULL THEN
+  IF has_function_privilege(to_regprocedure('accede_is_undecided(pg_snapshot, bigint[])'), 'EXECUTE') IS NOT TRUE THEN
     RETURN false;
   ELSIF accede_is_undecided(since, accede_capture.table_keys('{}')) THEN
     RETURN false;

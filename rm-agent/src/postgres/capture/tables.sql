@@ -50,12 +50,14 @@ BEGIN
       -- A wrapper's owner can run code as any writer of the table, which only the table's owner may.
       AND NOT EXISTS (
         SELECT FROM pg_catalog.pg_proc w WHERE w.proname = 'accede_capture_record' AND w.pronamespace = c.relnamespace
-          AND NOT (pg_has_role(w.proowner, c.relowner, 'MEMBER') AND w.prosrc LIKE '%accede_capture.record(%'))
+          AND NOT (pg_has_role(w.proowner, c.relowner, 'MEMBER') AND w.prosrc LIKE '%accede_capture.record(%'
+            -- Only their owner can replace the wrappers of an earlier version.
+            AND (p.oid IS NOT NULL OR pg_has_role(w.proowner, 'USAGE'))))
       THEN format('%s.accede_capture_record', c.relnamespace::regnamespace)
       ELSE 'accede_capture.record' END
     FROM pg_catalog.pg_class c
     LEFT JOIN pg_catalog.pg_proc p ON p.proname = 'accede_capture_record' AND p.pronamespace = c.relnamespace
-      AND oidvectortypes(p.proargtypes) = 'regclass, bytea, bytea'
+      AND oidvectortypes(p.proargtypes) = 'tid, tid, regclass'
     WHERE c.oid = name);
 END $$;
 
@@ -102,16 +104,16 @@ DECLARE
   places text;
   images text;
 BEGIN
-  IF to_regprocedure(recorder || '(regclass, tid, tid)') IS NULL THEN
+  IF to_regprocedure(recorder || '(tid, tid, regclass)') IS NULL THEN
     EXECUTE format($sql$
       CREATE OR REPLACE FUNCTION %1$s(regclass, bytea, bytea) RETURNS boolean LANGUAGE plpgsql
       AS 'BEGIN RETURN accede_capture.record($1, $2, $3); END';
-      CREATE FUNCTION %1$s(regclass, tid, tid) RETURNS boolean LANGUAGE plpgsql STABLE
-      AS 'BEGIN RETURN accede_capture.is_unnoted($1) IS NOT TRUE AND accede_capture.record($1, $2, $3); END';
+      CREATE FUNCTION %1$s(tid, tid, regclass) RETURNS boolean LANGUAGE plpgsql STABLE
+      AS 'BEGIN RETURN accede_capture.is_unnoted($3) IS NOT TRUE AND accede_capture.record($1, $2, $3); END';
       CREATE OR REPLACE FUNCTION %1$s(regclass) RETURNS boolean LANGUAGE plpgsql
       AS 'BEGIN RETURN accede_capture.record($1); END';
       CREATE OR REPLACE FUNCTION %1$s() RETURNS trigger LANGUAGE plpgsql AS %2$L;
-      GRANT EXECUTE ON FUNCTION %1$s(regclass, bytea, bytea), %1$s(regclass, tid, tid), %1$s(regclass), %1$s()
+      GRANT EXECUTE ON FUNCTION %1$s(regclass, bytea, bytea), %1$s(tid, tid, regclass), %1$s(regclass), %1$s()
       TO PUBLIC $sql$,
       recorder, (SELECT prosrc FROM pg_catalog.pg_proc WHERE oid = 'accede_capture.record()'::regprocedure));
     PERFORM accede_capture.pin_formats();
@@ -145,8 +147,8 @@ BEGIN
       EXECUTE FUNCTION suppress_redundant_updates_trigger();
       ALTER TABLE %1$s ENABLE ALWAYS TRIGGER accede_capture_%2$s $sql$, name, event, images, recorder,
       CASE WHEN places IS NOT NULL THEN format(
-        $sql$ AND ((current_setting('accede.shortcut', true) <> '') IS NOT TRUE OR %s(%L::regclass, %s)) $sql$,
-        recorder, name, places) END);
+        $sql$ AND ((current_setting('accede.shortcut', true) <> '') IS NOT TRUE OR %s(%s, %L::regclass)) $sql$,
+        recorder, places, name) END);
   END LOOP;
 END $$;
 

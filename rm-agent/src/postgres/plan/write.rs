@@ -29,6 +29,8 @@ pub(crate) struct WritePlan {
     pub(in crate::postgres) imaging: Imaging,
     /// A cheaper form of an INSERT or a DELETE whose images are not recorded.
     pub(in crate::postgres) for_keys: Option<Imaging>,
+    /// The table's [stamp](TableInfo::stamp) when the statement was planned.
+    pub(in crate::postgres) stamp: Option<i64>,
     pub(in crate::postgres) has_before: bool,
     pub(in crate::postgres) has_after: bool,
     /// The before image is returned as text, next to the time at which the statement began.
@@ -118,6 +120,7 @@ impl Planning<'_> {
                 table: imaged,
             },
             for_keys,
+            stamp: info.stamp,
             has_before,
             has_after,
             captured,
@@ -311,10 +314,14 @@ fn without_untouched(
             || triggers.iter().any(|it| it.may_change(&column.name))
             || column.type_oid == TSVECTOR && !column.generated
     };
-    // An undo deletes and inserts a row whose key has changed.
+    // An undo deletes and inserts a row whose key has changed, and a cascade reads whole rows.
     let may_move = |position: &usize| may_change(position) || table.columns[*position].generated;
     let is_known = |name: &String| table.column(name).is_some();
-    if table.key.iter().any(may_move) || !write.assigned.iter().all(is_known) {
+    if table.key.iter().any(may_move)
+        || table.cascading_keys_for(|it| may_move(&it)).is_some()
+        || !write.assigned.iter().all(is_known)
+        || info.stamp.is_none()
+    {
         return Arc::clone(table);
     }
     table.leaving_out(info.large.iter().copied().filter(|it| !may_change(it)))

@@ -33,7 +33,7 @@ impl Proxied {
         snapshot: Option<&str>,
     ) -> Option<Request> {
         let facts = self.facts.get()?;
-        if self.refused.has(label) || self.pool.is_crowded() {
+        if self.refused.has(label) || self.pool.has_crowd_of(limits::SHORTCUT_CROWD) {
             return None;
         }
         let (mut words, mut bytes_left) = (BTreeSet::new(), limits::SHORTCUT_TEXT_BYTES);

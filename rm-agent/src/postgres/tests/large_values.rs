@@ -91,3 +91,27 @@ async fn value_that_a_trigger_changes_is_recorded() {
         assert!(f.dump("page").await == before, "{body}");
     }
 }
+
+#[tokio::test]
+async fn update_that_was_planned_before_a_migration_loses_no_value() {
+    const TRIGGER: &str = "CREATE FUNCTION edit() RETURNS trigger LANGUAGE plpgsql
+        AS 'BEGIN NEW.body := NEW.body || 1; RETURN NEW; END';
+        CREATE TRIGGER edit BEFORE UPDATE ON page FOR EACH ROW EXECUTE FUNCTION edit()";
+    const SWAP: &str =
+        "ALTER TABLE page RENAME body TO old; ALTER TABLE page RENAME summary TO body;
+        ALTER TABLE page RENAME old TO summary";
+    const EXTEND: &str = "UPDATE page SET summary = summary || 1 WHERE id = 1";
+    for migration in [TRIGGER, SWAP] {
+        let f = Fixture::new(&pages::<Postgres>()).await;
+        f.branch(xid(1), &[EXTEND]).await.expect("is planned");
+        f.registrar.end(xid(1));
+        f.execute(migration).await;
+        let before = f.dump("page").await;
+        if let Err(error) = f.branch(xid(2), &[EXTEND]).await {
+            assert!(crate::is_retryable(&error), "{error}");
+            f.branch(xid(2), &[EXTEND]).await.expect(migration);
+        }
+        f.roll_back(xid(2), 1).await.expect(migration);
+        assert!(f.dump("page").await == before, "{migration}");
+    }
+}

@@ -81,7 +81,12 @@ pub(super) const JOBS: &[Job] = &[
     }),
     job("update_beside_connections", &[100, 1_000], beside_idle),
     job("update_beside_transactions_local", ROWS, beside_open),
-    job("skip_locked_beside_transactions", ROWS, skip_locked),
+    job("skip_locked_beside_transactions", ROWS, |server, open| {
+        skip_locked(server, open, "mail")
+    }),
+    job("skip_locked_beside_undecided_rows", ROWS, |server, open| {
+        skip_locked(server, open, "task")
+    }),
     job("first_write_among_tables", TABLES, first_write),
     job("schema_check_of_tables", TABLES, |_, tables| {
         schema_command("check", tables)
@@ -283,13 +288,21 @@ fn beside_open(server: Server, open: u32) -> Work {
         .runs(50)
 }
 
-fn skip_locked(server: Server, open: u32) -> Work {
-    let work = Work::new(Vec::new(), move |run| {
+/// Takes jobs from `queue`, which is either the table with the undecided tasks or another one.
+fn skip_locked(server: Server, open: u32, queue: &'static str) -> Work {
+    let mails = list(1..=2_000, |id| format!("({id}, 0)"));
+    let tables = vec![
+        "CREATE TABLE mail (id bigint PRIMARY KEY, state int NOT NULL)".to_owned(),
+        format!("INSERT INTO mail VALUES {mails}"),
+    ];
+    let work = Work::new(tables, move |run| {
         let statements = [
-            "SELECT id FROM task WHERE id > $1 ORDER BY id LIMIT 1 FOR UPDATE SKIP LOCKED",
-            "UPDATE task SET state = 2 WHERE id = $1 + 1",
+            format!(
+                "SELECT id FROM {queue} WHERE id > $1 ORDER BY id LIMIT 1 FOR UPDATE SKIP LOCKED"
+            ),
+            format!("UPDATE {queue} SET state = 2 WHERE id = $1 + 1"),
         ];
-        let statements = statements.map(|sql| Statement::with(server, sql, run));
+        let statements = statements.map(|sql| Statement::with(server, &sql, run));
         vec![Step::Together(statements.into())]
     });
     with_open_tasks(work, open).runs(20)

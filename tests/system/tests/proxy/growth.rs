@@ -127,6 +127,28 @@ async fn ordinary_bulk_write_waits_only_for_what_it_may_have_met() -> Result<()>
 }
 
 #[tokio::test]
+async fn ordinary_bulk_insert_notices_the_undecided_row_that_it_skips() -> Result<()> {
+    let f = Fixture::new().await?;
+    let mut direct = f.client().await?;
+    let big = "CREATE TABLE big (id int PRIMARY KEY, n int); SELECT pg_advisory_lock(1)";
+    direct.ok(&[big]).await?;
+    schema::capture(&f.url, &[]).await?;
+    let (proxy, xid) = (f.proxy(&[]).await?, f.begin().await?);
+    let (mut bulk, mut branch) = (proxy.marked_client().await?, proxy.client_in(xid).await?);
+    let pausing = "INSERT INTO big SELECT id, CASE id WHEN 14000 THEN length(pg_advisory_xact_lock(1)::text) END
+        FROM generate_series(1, 15000) id ON CONFLICT DO NOTHING";
+    bulk.ok(&["BEGIN"]).await?;
+    bulk.query(pausing).send().await?;
+    f.session("wait_event = 'advisory'").await?;
+    branch.ok(&["INSERT INTO big VALUES (15000, 7)"]).await?;
+    direct.ok(&["SELECT pg_advisory_unlock(1)"]).await?;
+    assert_eq!(bulk.answer().await?, "INSERT 0 14999, open");
+    f.roll_back(xid).await?;
+    assert_eq!(bulk.run("COMMIT").await?, "error 40001, idle");
+    Ok(())
+}
+
+#[tokio::test]
 async fn ordinary_write_in_a_crowd_waits_for_undecided_rows_and_survives_a_hung_coordinator()
 -> Result<()> {
     const FREE: &str = "UPDATE stock SET count = 5 WHERE product = 2";
@@ -135,7 +157,8 @@ async fn ordinary_write_in_a_crowd_waits_for_undecided_rows_and_survives_a_hung_
     let (mut branch, mut ordinary) = (proxy.client_in(xid).await?, proxy.marked_client().await?);
     branch.ok(&[TAKE; 260]).await?;
     ordinary.ok(&[FREE; 50]).await?;
-    assert_eq!(ordinary.run(TAKE).await?, "error 40000, idle");
+    let answer = ordinary.run(TAKE).await?;
+    assert_eq!(answer, "error 40000, idle", "{}", ordinary.error);
     let next = "SELECT FROM stock WHERE product < 3 FOR UPDATE SKIP LOCKED";
     assert_eq!(ordinary.run(next).await?, "SELECT 1, idle");
     assert_eq!(branch.run(next).await?, "SELECT 2, idle");
