@@ -28,7 +28,7 @@ pub const MAX_LOCK_VALUE_BYTES: usize = 128;
 
 /// Largest undo record of one branch, in bytes, and the most memory that its row images can take.
 /// That is enough for some files, but not for archives. The record is sent as one SQL literal of up
-/// to twice its size. Columns that the branch does not change do not count.
+/// to twice its size. Columns that an UPDATE does not change do not count.
 pub const MAX_UNDO_BYTES: usize = 32 * 1024 * 1024;
 
 /// Maximum number of columns of a table that branches change. PostgreSQL itself allows 1,600, and

@@ -3,7 +3,10 @@
 use sqlx::{PgConnection, Row as _, postgres::PgRow};
 
 use super::{
-    super::{catalog::Described, values::Bound},
+    super::{
+        catalog::{Described, DescribedColumn},
+        values::Bound,
+    },
     PhaseTwoError,
     apply::Failure,
     migration::{self, Migrated, UndoContext},
@@ -26,6 +29,8 @@ pub(super) struct CurrentTable {
     /// Columns that the images do not contain, because they were added later or the branch did not
     /// change them.
     added: Vec<String>,
+    /// A hash of each of them, if the table has a trigger that could change them during the undo.
+    watched: Vec<String>,
     pub(super) migrated: Migrated,
     /// The positions of the [columns that a foreign key could reference](Described::key_columns).
     pub(super) key_columns: Vec<usize>,
@@ -55,6 +60,17 @@ fn column_output(column: &UndoColumn) -> String {
     }
 }
 
+/// Each value is hashed by itself, because the text of a whole row may exceed PostgreSQL's limit.
+fn hash_output(column: &DescribedColumn) -> String {
+    const BYTEA: u32 = 17;
+    let name = quote(&column.name);
+    if column.type_oid == BYTEA {
+        format!("pg_catalog.sha256({name})")
+    } else {
+        format!("pg_catalog.hashtextextended(ROW({name})::text, 0)")
+    }
+}
+
 impl CurrentTable {
     /// Compares the record with the table as it is `now`, and drops columns that the undo does not
     /// need.
@@ -67,7 +83,7 @@ impl CurrentTable {
         let now = now.ok_or_else(|| changed(&name, "the table no longer exists"))?;
         let migrated = migration::adapt(&mut undo, now, undoing)?;
         let mut type_names = vec![String::new(); undo.columns.len()];
-        let (mut added, mut key_columns) = (Vec::new(), Vec::new());
+        let (mut added, mut watched, mut key_columns) = (Vec::new(), Vec::new(), Vec::new());
         for column in &now.columns {
             let mut known = undo.columns.iter();
             match known.position(|known| *known.name == column.name) {
@@ -76,7 +92,10 @@ impl CurrentTable {
                     key_columns.extend(now.key_columns.contains(&column.name).then_some(position));
                 }
                 None if column.generated => {}
-                None => added.push(column.name.clone()),
+                None => {
+                    added.push(column.name.clone());
+                    watched.extend((!now.triggers.is_empty()).then(|| hash_output(column)));
+                }
             }
         }
         Ok(Self {
@@ -84,6 +103,7 @@ impl CurrentTable {
             name,
             type_names,
             added,
+            watched,
             migrated,
             key_columns,
             cascades: None,
@@ -155,14 +175,13 @@ impl CurrentTable {
         format!("ROW({})", key.join(", "))
     }
 
-    /// A hash of the columns that the images do not have, without computed ones; NULL if there are
-    /// none.
+    /// A hash of the columns that the images do not have, without computed ones. It is NULL if no trigger
+    /// could change one, because their values may be large.
     pub(super) fn rest_output(&self) -> String {
-        if self.added.is_empty() {
+        if self.watched.is_empty() {
             return "NULL::text".to_owned();
         }
-        let columns: Vec<String> = self.unrecorded().map(quote).collect();
-        let row = format!("ROW({})::text", columns.join(", "));
+        let row = format!("ROW({})::text", self.watched.join(", "));
         format!("pg_catalog.hashtextextended({row}, 0)::text")
     }
 

@@ -115,3 +115,16 @@ async fn update_that_was_planned_before_a_migration_loses_no_value() {
         assert!(f.dump("page").await == before, "{migration}");
     }
 }
+
+#[tokio::test]
+async fn undo_does_not_read_the_values_that_an_update_has_left_alone() {
+    // The text of these numbers would exceed PostgreSQL's limit of 1 GB, so reading them fails.
+    let f = Fixture::new(
+        "CREATE TABLE page (id int PRIMARY KEY, views int, body jsonb);
+         INSERT INTO page SELECT 1, 0, to_jsonb(array_agg(n * 1e131000)) FROM generate_series(1, 9000) n",
+    )
+    .await;
+    f.branch(xid(1), &[COUNT]).await.expect("commits");
+    f.roll_back(xid(1), 1).await.expect("undone");
+    assert_eq!(f.number("SELECT sum(views) FROM page").await, 0);
+}

@@ -91,6 +91,12 @@ async fn large_values_that_a_branch_leaves_alone_count_toward_no_limit() -> Resu
     Ok(())
 }
 
+/// The code is 40000 if the coordinator's limit comes first, and 40001 if one of the proxy's own does.
+fn assert_wait_runs_out(answer: &str) {
+    let expected = ["error 40000, idle", "error 40001, idle"];
+    assert!(expected.contains(&answer), "{answer}");
+}
+
 #[tokio::test]
 async fn ordinary_bulk_write_waits_only_for_what_it_may_have_met() -> Result<()> {
     const LAST: &str = "UPDATE big SET n = 7 WHERE id = 15000";
@@ -120,7 +126,7 @@ async fn ordinary_bulk_write_waits_only_for_what_it_may_have_met() -> Result<()>
 
     // Now the table has an undecided row from the start.
     bulk.ok(&["UPDATE big SET n = 3 WHERE id < 15000"]).await?;
-    assert_eq!(bulk.run("DELETE FROM big").await?, "error 40000, idle");
+    assert_wait_runs_out(&bulk.run("DELETE FROM big").await?);
     f.roll_back(xid).await?;
     assert_eq!(f.number("SELECT n FROM big WHERE id = 15000").await?, 1);
     Ok(())
@@ -157,8 +163,7 @@ async fn ordinary_write_in_a_crowd_waits_for_undecided_rows_and_survives_a_hung_
     let (mut branch, mut ordinary) = (proxy.client_in(xid).await?, proxy.marked_client().await?);
     branch.ok(&[TAKE; 260]).await?;
     ordinary.ok(&[FREE; 50]).await?;
-    let answer = ordinary.run(TAKE).await?;
-    assert_eq!(answer, "error 40000, idle", "{}", ordinary.error);
+    assert_wait_runs_out(&ordinary.run(TAKE).await?);
     let next = "SELECT FROM stock WHERE product < 3 FOR UPDATE SKIP LOCKED";
     assert_eq!(ordinary.run(next).await?, "SELECT 1, idle");
     assert_eq!(branch.run(next).await?, "SELECT 2, idle");
