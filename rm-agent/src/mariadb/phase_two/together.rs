@@ -42,10 +42,6 @@ impl CurrentTable {
         }
     }
 
-    fn has_key_of(&self, rows: &[&RowImage]) -> String {
-        RowKeys::of(self.table(), rows).literal_condition(None)
-    }
-
     fn insert_all(&self, targets: &[&RowImage]) -> Option<String> {
         let (first, others) = targets.split_first()?;
         let mut sql = self.insert(None, first, &mut Values::Inline).ok()?;
@@ -96,7 +92,7 @@ impl CurrentTable {
             "UPDATE {} FORCE INDEX (PRIMARY) SET {} WHERE {}",
             self.name,
             assignments.join(", "),
-            self.has_key_of(current)
+            RowKeys::of(self.table(), current).literal_condition(None)
         ))
     }
 

@@ -113,7 +113,7 @@ fn insert_items(rows: u32) -> String {
     format!("INSERT INTO item VALUES {}", list(1..=rows, row))
 }
 
-/// Work on a table of this many items, which each round finds anew.
+/// Work on a table of this many items, which is filled again for each round.
 fn with_items(rows: u32, steps: impl Fn(u32) -> Vec<Step> + 'static) -> Work {
     let fill = (rows > 0).then(|| insert_items(rows));
     Work {
