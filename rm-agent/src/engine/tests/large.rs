@@ -102,7 +102,7 @@ pub(crate) const AROUND_LARGE_VALUES: &[&[&str]] = &[
     &[COUNT, "UPDATE page SET id = id + 10", COUNT],
     &["UPDATE page SET slug = CONCAT(slug, '2'), views = 0", COUNT],
     &[
-        "INSERT INTO page SELECT 9, 'z', 0, body, body FROM page WHERE id = 1",
+        "INSERT INTO page VALUES (9, 'z', 0, REPEAT('b', 500000), REPEAT('c', 500000))",
         COUNT,
     ],
     &[
@@ -191,12 +191,15 @@ pub(super) async fn many_rows_are_restored_whatever_their_order<DB: TestDatabase
     ))
     .await;
     let before = f.dumps(&["node", "leaf"]).await;
+    let link = |id: u32| format!("({id}, NULL, {}, 0, '')", id - 1);
+    let chain = Vec::from_iter((251..=500).map(link)).join(", ");
+    let leaves = Vec::from_iter((251..=500).map(row)).join(", ");
     let cases = [
         "UPDATE node SET price = price * 2, name = NULL",
         "UPDATE node SET place = -place",
-        "INSERT INTO node SELECT id + 250, NULL, id + 249, 0, '' FROM leaf ORDER BY id",
+        &format!("INSERT INTO node VALUES {chain}"),
         "DELETE FROM leaf WHERE id > 5",
-        "INSERT INTO leaf SELECT id + 250, place, parent, price, name FROM node",
+        &format!("INSERT INTO leaf VALUES {leaves}"),
     ];
     for (number, sql) in (1..).zip(cases) {
         f.branch(xid(number), &[sql]).await.expect(sql);
