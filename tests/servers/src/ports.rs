@@ -1,10 +1,12 @@
 //! Allocates loopback ports that test servers keep across restarts.
 
 use std::{
-    net::{Ipv4Addr, TcpListener, UdpSocket},
+    net::{Ipv4Addr, UdpSocket},
     ops::Range,
     sync::{Mutex, PoisonError},
 };
+
+use tokio::net::TcpSocket;
 
 /// The ports for test servers, above Linux's ephemeral ports and the ports that the demo uses.
 const PORTS: Range<u16> = 61_000..65_500;
@@ -20,12 +22,21 @@ pub fn free_port() -> u16 {
     static RESERVED: Mutex<Range<u16>> = Mutex::new(0..0);
     let mut reserved = RESERVED.lock().unwrap_or_else(PoisonError::into_inner);
     loop {
-        let is_free = |port: &u16| TcpListener::bind((Ipv4Addr::LOCALHOST, *port)).is_ok();
-        match reserved.find(is_free) {
+        match reserved.find(|&port| is_free(port)) {
             Some(port) => return port,
             None => *reserved = reserve(),
         }
     }
+}
+
+/// Binds the port without listening. A process that another thread spawns meanwhile keeps the socket
+/// open for a moment, and a listener would then pass for the server that a test is waiting for.
+fn is_free(port: u16) -> bool {
+    let bound = TcpSocket::new_v4().and_then(|socket| {
+        socket.set_reuseaddr(true)?;
+        socket.bind((Ipv4Addr::LOCALHOST, port).into())
+    });
+    bound.is_ok()
 }
 
 /// Reserves a block of ports. A UDP socket on the block's first port serves as its lock, and stays

@@ -402,10 +402,9 @@ impl Proxy {
 
     /// Waits until the proxy has exited with an error, and returns its output.
     pub(crate) async fn refusal(mut self) -> Result<String> {
-        ensure!(
-            !self.process.ended(SOON).await?,
-            "the proxy exited without an error"
-        );
+        let succeeded = self.process.ended(SOON).await;
+        let succeeded = succeeded.with_context(|| self.process.output())?;
+        ensure!(!succeeded, "the proxy exited without an error");
         Ok(self.process.output())
     }
 }
