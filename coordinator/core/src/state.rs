@@ -11,7 +11,10 @@ use core::ops::Bound;
 use crate::{
     command::Command,
     deadline::Deadlines,
-    id::{DatabaseId, Epoch, LockKey, ProcessId, Resource, Timestamp, WallTime, WorkerId, Xid},
+    id::{
+        BranchId, DatabaseId, Epoch, LockKey, ProcessId, Resource, Timestamp, WallTime, WorkerId,
+        Xid,
+    },
     lock_mode::LockMode,
     mode::Mode,
     place::Place,
@@ -445,7 +448,7 @@ impl State {
         &self,
         resource: &Resource,
         table: &str,
-    ) -> impl Iterator<Item = Xid> + use<'_> {
+    ) -> impl Iterator<Item = (Xid, BranchId)> + use<'_> {
         self.locks.writers_of_table(resource, table)
     }
 

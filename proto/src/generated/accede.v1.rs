@@ -5500,7 +5500,7 @@ pub struct AskStanding {
     #[prost(fixed64, repeated, tag = "2")]
     pub xids: ::prost::alloc::vec::Vec<u64>,
 }
-/// Asks which transactions hold exclusive or escrow row locks in these tables. A leader responds only
+/// Asks which branches hold exclusive or escrow row locks in these tables. A leader responds only
 /// after a quorum has confirmed its leadership.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AskWriters {
@@ -5510,13 +5510,16 @@ pub struct AskWriters {
     #[prost(string, repeated, tag = "2")]
     pub tables: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
-/// The response to `AskWriters`. It may list further transactions.
+/// The response to `AskWriters`. It may list further branches.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Writers {
+    /// The transaction and the number of each branch.
     #[prost(fixed64, repeated, tag = "1")]
     pub xids: ::prost::alloc::vec::Vec<u64>,
-    /// There are too many to list, and `xids` is empty.
-    #[prost(bool, tag = "2")]
+    #[prost(uint32, repeated, tag = "2")]
+    pub branches: ::prost::alloc::vec::Vec<u32>,
+    /// The list is incomplete.
+    #[prost(bool, tag = "3")]
     pub are_too_many: bool,
 }
 /// Reports the 3PC promises in the agent's database that have waited past their timeout, as of its

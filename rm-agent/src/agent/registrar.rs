@@ -259,7 +259,7 @@ impl Registrar for SessionRegistrar {
         &'a self,
         resource: &'a str,
         tables: Vec<String>,
-    ) -> BoxFuture<'a, Option<Vec<u64>>> {
+    ) -> BoxFuture<'a, Option<Vec<(u64, u32)>>> {
         Box::pin(self.ask_writers(resource, tables))
     }
 

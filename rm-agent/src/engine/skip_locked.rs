@@ -9,10 +9,6 @@ use std::collections::BTreeSet;
 use accede_proto::Xid;
 
 use super::{AtPool, dialect::Dialect};
-use crate::{
-    at::{codec::UndoTable, image::RowImage},
-    limits,
-};
 
 impl<DB: Dialect> AtPool<DB> {
     /// Selects the writers of undo records whose rows a statement under `own` must skip. A record
@@ -36,24 +32,4 @@ impl<DB: Dialect> AtPool<DB> {
             .map(|xid| xid.as_u64().cast_signed())
             .collect()
     }
-}
-
-/// The values of these columns in the rows that branches have left in a table.
-pub(crate) fn keys<'a>(
-    written: impl Iterator<Item = &'a UndoTable>,
-    columns: &[&str],
-) -> Vec<RowImage> {
-    let mut keys = Vec::new();
-    for table in written.filter(|_| !columns.is_empty()) {
-        let position = |name: &&str| table.columns.iter().position(|c| *c.name == **name);
-        let Some(positions) = columns.iter().map(position).collect::<Option<Vec<_>>>() else {
-            continue;
-        };
-        let rows = table.rows.iter().filter_map(|row| row.after.as_ref());
-        keys.extend(rows.map(|row| RowImage {
-            values: positions.iter().map(|&p| row.values[p].clone()).collect(),
-        }));
-    }
-    keys.truncate(limits::MAX_SKIPPED_ROWS);
-    keys
 }

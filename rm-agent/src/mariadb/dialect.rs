@@ -28,6 +28,7 @@ use crate::{
         mysql::{analysis, quote},
         named::keys::Parameter,
         savepoint::SavepointCommand,
+        statement::Wait,
         table::Table,
     },
     context::Kind,
@@ -210,7 +211,12 @@ impl Dialect for MySql {
     ) -> BoxFuture<'c, Result<Vec<Step<Self>>, Failed>> {
         Box::pin(async move {
             let (sql, xid) = (statement.sql.as_str(), connection.xid());
-            let filters = connection.pool.skip_filters(sql, xid).await?;
+            let filters = match plan {
+                Plan::Locking(read) if read.wait == Wait::Skip && connection.pool.is_crowded() => {
+                    None
+                }
+                _ => connection.pool.skip_filters(sql, xid).await?,
+            };
             let statement = statement.filtered(filters);
             if connection.is_ordinary() {
                 Box::pin(connection.run_revocably(statement, plan)).await

@@ -104,6 +104,13 @@ impl AtConnection {
     ) -> Result<Vec<Step>, sqlx::Error> {
         let mut found = plan.misses[0].begin();
         let steps = self.lock(statement, plan, &mut found).await?;
+        if plan.wait == Wait::Skip && steps.iter().filter(|it| it.is_right()).count() < found.rows {
+            let filters = self.pool.skip_filters(statement.sql.as_str(), self.xid());
+            if let Some(filters) = Box::pin(filters).await? {
+                let statement = statement.clone().filtered(Some(filters));
+                return self.lock(&statement, plan, &mut found).await;
+            }
+        }
         let mut keys = LockKeys::default();
         // A column in the WHERE clause may belong to any joined table that has a column of that
         // name.

@@ -1,8 +1,9 @@
 //! The conditions by which SKIP LOCKED [passes over undecided rows](crate::engine::skip_locked) on
 //! MariaDB and MySQL.
 //!
-//! A branch can still commit between the listing and the statement. The lock check then drops its
-//! rows from a query's result, or makes a write's commit wait.
+//! A branch can still commit between the listing and the statement. A write's commit then waits for it.
+//! A query whose lock check finds an undecided row runs once more, with new conditions. In a
+//! [crowd](crate::engine::pool::crowd), where the conditions are long, its first run has none.
 
 use std::sync::Arc;
 
@@ -12,10 +13,11 @@ use super::{AtPool, keys::RowKeys};
 use crate::{
     at::{
         codec::UndoTable,
+        image::RowImage,
         skip_locked::{Filters, Syntax, tables},
         statement::LockedTable,
     },
-    engine::skip_locked::keys,
+    limits,
 };
 
 impl AtPool {
@@ -69,4 +71,21 @@ impl AtPool {
             format!("({listed}) IS NOT TRUE")
         }))
     }
+}
+
+/// The values of these columns in the rows that branches have left in a table.
+fn keys<'a>(written: impl Iterator<Item = &'a UndoTable>, columns: &[&str]) -> Vec<RowImage> {
+    let mut keys = Vec::new();
+    for table in written.filter(|_| !columns.is_empty()) {
+        let position = |name: &&str| table.columns.iter().position(|c| *c.name == **name);
+        let Some(positions) = columns.iter().map(position).collect::<Option<Vec<_>>>() else {
+            continue;
+        };
+        let rows = table.rows.iter().filter_map(|row| row.after.as_ref());
+        keys.extend(rows.map(|row| RowImage {
+            values: positions.iter().map(|&p| row.values[p].clone()).collect(),
+        }));
+    }
+    keys.truncate(limits::MAX_SKIPPED_ROWS);
+    keys
 }

@@ -12,7 +12,9 @@ use super::{
     codes::is_of_other_session,
     ordinary,
     plan::{Planner, RenewalTarget},
-    pooler, start_check,
+    pooler,
+    skip_locked::WrittenKeys,
+    start_check,
 };
 use crate::{
     at::postgres::analysis,
@@ -20,7 +22,7 @@ use crate::{
     engine::{
         dialect::{Dialect as _, Steps},
         planning::renewal::Renewal,
-        pool::start_check::in_time,
+        pool::{crowd::Listings, start_check::in_time},
         standby::Standby,
         transaction::outcome::NotCommitted,
         xa::{Ending, pool::XaState},
@@ -43,6 +45,7 @@ pub(crate) struct PgPoolState {
     /// Ordinary work has changed a session's search path or role, which may outlast its transaction.
     has_session_names: AtomicBool,
     standby: Standby,
+    pub(super) written_keys: Listings<Vec<WrittenKeys>>,
 }
 
 impl PgPoolState {
@@ -60,6 +63,7 @@ impl PgPoolState {
             behind_pooler,
             has_session_names: AtomicBool::new(false),
             standby: Standby::default(),
+            written_keys: Listings::default(),
         }
     }
 }

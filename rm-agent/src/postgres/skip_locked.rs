@@ -5,22 +5,27 @@
 //! not take its row out of the result. So the statement also skips the rows of all transactions that
 //! had not ended before that reading, as if those still held their locks.
 
+use std::sync::Arc;
+
 use accede_proto::Xid;
-use sqlx::{AssertSqlSafe, Row as _, postgres::PgRow};
+use sqlx::{AssertSqlSafe, FromRow as _, Row as _, postgres::PgRow};
 
 use super::{AtConnection, AtPool, catalog::quoted_name, settings::literal, undecided, undone};
 use crate::{
     at::{
         codec::{UndoRecord, UndoTable},
-        image::{RowImage, join_record},
+        image::join_record,
         lock_key::{self, hash},
         skip_locked::{Filters, Syntax, tables},
         statement::LockedTable,
         table::quote,
     },
-    engine::{phase_two::finish::UNDOABLE, skip_locked::keys},
+    engine::{
+        phase_two::finish::UNDOABLE,
+        pool::crowd::{Listing, relist},
+    },
     error::Error,
-    limits::{FUTURE_TRANSACTION_IDS, RECENT_TRANSACTION_IDS},
+    limits::{FUTURE_TRANSACTION_IDS, MAX_SKIPPED_ROWS, RECENT_TRANSACTION_IDS},
 };
 
 /// Returns [`Unfinished`]. A snapshot does not list the ids of savepoints, which rows carry too.
@@ -85,6 +90,38 @@ impl Unfinished {
     }
 }
 
+/// The keys of the rows that a branch has left in a table.
+#[derive(Debug)]
+pub(super) struct WrittenKeys {
+    schema: Arc<str>,
+    table: Arc<str>,
+    columns: Vec<Arc<str>>,
+    /// In hex, as `record_send` returns them, because the undo records have only binary forms.
+    keys: Vec<String>,
+}
+
+/// The bytes with which each key of a table begins: the number of columns, and the type of the first.
+/// Its length is left out too. The database takes time for each byte of a long list.
+const KEY_HEADER: usize = 12;
+
+impl WrittenKeys {
+    fn of(undo: UndoTable) -> Self {
+        let rows = undo.rows.iter().filter_map(|row| row.after.as_ref());
+        let keys = rows.map(|row| {
+            let field = |&at: &usize| (undo.columns[at].type_oid, &row.values[at]);
+            let record = join_record(undo.key.iter().map(field));
+            hex::encode(record.get(KEY_HEADER..).unwrap_or_default())
+        });
+        let name = |&position: &usize| Arc::clone(&undo.columns[position].name);
+        Self {
+            keys: keys.collect(),
+            columns: undo.key.iter().map(name).collect(),
+            schema: undo.schema,
+            table: undo.name,
+        }
+    }
+}
+
 /// A relation that a name in the statement may mean. The statement's search path is not known here,
 /// so its conditions must be valid for each of them.
 struct Relation {
@@ -119,37 +156,35 @@ impl Relation {
     }
 
     /// The condition that a row of `locked` is none of those that branches have `written` in this
-    /// relation. It compares binary forms, because the undo records have only those.
+    /// relation.
     fn exclude(
         &self,
         locked: &LockedTable,
         namesakes: &[&Self],
-        written: &[UndoTable],
+        written: &[&WrittenKeys],
     ) -> Option<String> {
-        let is_own = |undo: &&UndoTable| *undo.schema == self.root.0 && *undo.name == self.root.1;
-        let first = written.iter().find(is_own)?;
-        let key = || first.key.iter().map(|&position| &first.columns[position]);
-        let names = Vec::from_iter(key().map(|column| &*column.name));
+        let is_own = |it: &&&WrittenKeys| *it.schema == self.root.0 && *it.table == self.root.1;
+        let names = &written.iter().find(is_own)?.columns;
         let has_key = |relation: &&Self| {
-            let has = |name: &&str| relation.columns.iter().any(|column| column == name);
+            let has = |name: &Arc<str>| relation.columns.iter().any(|column| **column == **name);
             names.iter().all(has)
         };
         if !namesakes.iter().all(has_key) {
             return None;
         }
-        let binary = |row: &RowImage| {
-            let types = key().map(|column| column.type_oid);
-            hex::encode(join_record(types.zip(&row.values)))
-        };
-        let rows = keys(written.iter().filter(is_own), &names);
-        let column = |name: &&str| format!("{}.{}", locked.reference, quote(name));
+        let keys = written.iter().filter(is_own).flat_map(|it| &it.keys);
+        let keys = Vec::from_iter(keys.take(MAX_SKIPPED_ROWS).map(String::as_str));
+        let column = |name: &Arc<str>| format!("{}.{}", locked.reference, quote(name));
+        // CASE keeps the planner from estimating the selectivity of each key.
         Some(format!(
-            "({}::regclass::oid = {} AND pg_catalog.encode(pg_catalog.record_send(ROW({})), 'hex') \
-             = ANY ('{{{}}}'::text[])) IS NOT TRUE",
+            "CASE WHEN {}::regclass::oid = {} \
+             AND pg_catalog.encode(pg_catalog.substr(pg_catalog.record_send(ROW({})), {}), 'hex') \
+             = ANY (pg_catalog.string_to_array('{}', ',')) THEN false ELSE true END",
             literal(&quoted_name(&locked.table)),
             self.oid,
             Vec::from_iter(names.iter().map(column)).join(", "),
-            Vec::from_iter(rows.iter().map(binary)).join(","),
+            KEY_HEADER + 1,
+            keys.join(","),
         ))
     }
 }
@@ -186,7 +221,10 @@ impl<R: Fn(String) -> F, F: Future<Output = Result<Vec<PgRow>, Error>>> Records<
         let unfinished = Unfinished::read(first).map_err(failed())?;
         let relations: Result<Vec<_>, _> = rest.iter().map(Relation::read).collect();
         let relations = relations.map_err(failed())?;
-        let written = self.undecided(&relations, xid).await?;
+        let listing = self.undecided(&relations, xid).await?;
+        let is_other = |writer: i64| Xid::from_u64(writer.cast_unsigned()) != xid;
+        let others = listing.iter().filter(|((writer, _), _)| is_other(*writer));
+        let written = Vec::from_iter(others.flat_map(|(_, tables)| tables.iter()));
         for locked in tables {
             let namesakes = Vec::from_iter(relations.iter().filter(|it| it.may_be(&locked)));
             let by_key = |relation: &&Relation| relation.exclude(&locked, &namesakes, &written);
@@ -199,39 +237,63 @@ impl<R: Fn(String) -> F, F: Future<Output = Result<Vec<PgRow>, Error>>> Records<
         Ok((!conditions.is_empty()).then_some(Filters { syntax, conditions }))
     }
 
-    /// What the other undecided transactions that have written these relations can still undo.
+    /// What the undecided branches that have written these relations can still undo. Those of `xid`
+    /// may be missing.
     async fn undecided(
         &self,
         relations: &[Relation],
         xid: Option<Xid>,
-    ) -> Result<Vec<UndoTable>, Error> {
+    ) -> Result<Arc<Listing<Vec<WrittenKeys>>>, Error> {
+        let names = Vec::from_iter(relations.iter().map(|relation| relation.root.1.clone()));
+        let (listings, mut listing) = (&self.pool.own().written_keys, Listing::new());
+        if let Some(writers) = self.pool.writers_in_crowd(&names).await {
+            let (known, new) = relist(&listings.last(&names), writers);
+            listing = known;
+            if !new.is_empty() {
+                let condition = format!(
+                    "(xid, branch_id) IN (SELECT * FROM unnest('{}'::int8[], '{}'::int4[]))",
+                    undone::array(new.iter().map(|id| id.0)),
+                    undone::array(new.iter().map(|id| id.1.into()))
+                );
+                self.read(&condition, &names, &mut listing).await?;
+            }
+            let listing = Arc::new(listing);
+            listings.keep(&names, &listing);
+            return Ok(listing);
+        }
+        listings.forget();
         let key = |Relation { root, .. }: &Relation| hash(&lock_key::start(&root.0, &root.1, ""));
         let condition = undecided::has_any(&Vec::from_iter(relations.iter().map(key)));
-        let names = Vec::from_iter(relations.iter().map(|relation| &*relation.root.1));
-        let mut writers = match self.pool.writers_in_crowd(names.into_iter()).await {
-            Some(writers) => writers,
-            None => {
-                let listed = (self.run)(undecided::query(&condition, self.has_checkpoint)).await?;
-                (self.pool.undecided_among(undecided::xids(&listed), xid)).await
-            }
-        };
-        writers.retain(|writer| Xid::from_u64(writer.cast_unsigned()) != xid);
-        if writers.is_empty() {
-            return Ok(Vec::new());
+        let listed = (self.run)(undecided::query(&condition, self.has_checkpoint)).await?;
+        let writers = (self.pool.undecided_among(undecided::xids(&listed), xid)).await;
+        if !writers.is_empty() {
+            let writers = undone::array(writers.into_iter());
+            let condition = format!("xid = ANY ('{writers}') AND ({condition})");
+            self.read(&condition, &names, &mut listing).await?;
         }
-        let records = format!(
-            "SELECT rollback_info FROM undo_log \
-             WHERE xid = ANY ('{}') AND log_status = {UNDOABLE} AND ({condition})",
-            undone::array(writers.into_iter())
+        Ok(Arc::new(listing))
+    }
+
+    /// Adds the open records that meet `condition` to a listing, with their keys in these tables.
+    async fn read(
+        &self,
+        condition: &str,
+        tables: &[String],
+        listing: &mut Listing<Vec<WrittenKeys>>,
+    ) -> Result<(), Error> {
+        let query = format!(
+            "SELECT xid, branch_id, rollback_info FROM undo_log WHERE log_status = {UNDOABLE} AND {condition}"
         );
-        let records = (self.run)(records).await?;
-        // The rollback of a damaged record is stuck whatever happens to its rows.
-        let decode = |row: &PgRow| UndoRecord::decode(&row.try_get::<Vec<u8>, _>(0).ok()?).ok();
-        Ok(records
-            .iter()
-            .filter_map(decode)
-            .flat_map(|record| record.tables)
-            .collect())
+        for row in (self.run)(query).await? {
+            let (xid, branch, record) = <(i64, i32, Vec<u8>)>::from_row(&row)
+                .map_err(Error::database(undecided::LOOKING))?;
+            // The rollback of a damaged record is stuck whatever happens to its rows.
+            let mut written = UndoRecord::decode(&record).unwrap_or_default().tables;
+            written.retain(|undo| tables.iter().any(|name| **name == *undo.name));
+            let keys = written.into_iter().map(WrittenKeys::of);
+            listing.insert((xid, branch), Arc::new(keys.collect()));
+        }
+        Ok(())
     }
 }
 

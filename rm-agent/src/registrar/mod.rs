@@ -266,14 +266,14 @@ pub trait Registrar: Send + Sync + 'static {
         Box::pin(std::future::ready(Vec::new()))
     }
 
-    /// Lists at least the transactions that can still undo rows of these tables, if the coordinator can tell.
+    /// Lists at least the branches that can still undo rows of these tables, if the coordinator can tell.
     /// It is not part of this crate's stable API.
     #[doc(hidden)]
     fn writers<'a>(
         &'a self,
         resource: &'a str,
         tables: Vec<String>,
-    ) -> BoxFuture<'a, Option<Vec<u64>>> {
+    ) -> BoxFuture<'a, Option<Vec<(u64, u32)>>> {
         let _ = resource;
         drop(tables);
         Box::pin(std::future::ready(None))

@@ -80,12 +80,12 @@ impl RowLocks {
         self.rows.get(resource)?.get(key)?.exclusive_holder()
     }
 
-    /// Returns the transactions that have changed rows of a table with this name, and perhaps others.
+    /// Returns the branches that have changed rows of a table with this name, and perhaps others.
     pub(crate) fn writers_of_table(
         &self,
         resource: &Resource,
         table: &str,
-    ) -> impl Iterator<Item = Xid> + use<'_> {
+    ) -> impl Iterator<Item = (Xid, BranchId)> + use<'_> {
         self.table_writers.of(resource, table)
     }
 
@@ -191,7 +191,7 @@ impl RowLocks {
         let Some(rows) = self.rows.get_mut(resource) else {
             return waited_for;
         };
-        self.table_writers.add(xid, resource, locks);
+        self.table_writers.add((xid, branch), resource, locks);
         for lock in locks {
             let row = rows.entry(lock.key.clone()).or_default();
             self.held += u64::from(row.hold(xid, branch, &lock.mode));
@@ -212,7 +212,7 @@ impl RowLocks {
         let Some(rows) = self.rows.get_mut(resource) else {
             return next;
         };
-        self.table_writers.remove(xid, resource, locks);
+        self.table_writers.remove((xid, branch), resource, locks);
         for lock in locks {
             let Some(row) = rows.get_mut(&lock.key) else {
                 continue;

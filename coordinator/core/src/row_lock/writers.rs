@@ -1,20 +1,22 @@
 //! Indexes the holders of row locks by table, so that an agent need not read all undo records to find
 //! those of one table. It follows from the locks, and is in no snapshot.
 
-use alloc::collections::{BTreeMap, btree_map::Entry};
+use alloc::collections::BTreeSet;
 use core::hash::Hasher as _;
 
 use crate::{
     hash::FoldHasher,
-    id::{Resource, Xid},
+    id::{BranchId, Resource, Xid},
     lock_mode::{LockMode, RowLock},
 };
 
-/// How many exclusive and escrow locks each transaction holds in each table, by the table's [`id`].
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Writers(BTreeMap<(u64, Option<Xid>), usize>);
+type Branch = (Xid, BranchId);
 
-/// A collision only lists a transaction needlessly.
+/// The branches that hold exclusive or escrow locks in each table, by the table's [`id`].
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Writers(BTreeSet<(u64, Option<Branch>)>);
+
+/// A collision only lists a branch needlessly.
 fn id(resource: &Resource, table: &[u8]) -> u64 {
     let mut hasher = FoldHasher::default();
     hasher.write(resource.as_bytes());
@@ -35,30 +37,21 @@ fn table_of(lock: &RowLock) -> Option<&[u8]> {
     (lock.mode != LockMode::Shared).then_some(name(rest)?.0)
 }
 
-/// The tables of the locks that count, each with a number of locks. The keys of a table are adjacent.
-fn tables<'a>(
-    resource: &'a Resource,
-    locks: &'a [RowLock],
-) -> impl Iterator<Item = (u64, usize)> + 'a {
+/// The tables of the locks that count. The keys of a table are adjacent.
+fn tables<'a>(resource: &'a Resource, locks: &'a [RowLock]) -> impl Iterator<Item = u64> + 'a {
     let runs = locks.chunk_by(|one, other| table_of(one) == table_of(other));
-    runs.filter_map(|run| Some((id(resource, table_of(&run[0])?), run.len())))
+    runs.filter_map(|run| Some(id(resource, table_of(&run[0])?)))
 }
 
 impl Writers {
-    pub(super) fn add(&mut self, xid: Xid, resource: &Resource, locks: &[RowLock]) {
-        for (table, count) in tables(resource, locks) {
-            *self.0.entry((table, Some(xid))).or_default() += count;
-        }
+    pub(super) fn add(&mut self, branch: Branch, resource: &Resource, locks: &[RowLock]) {
+        let tables = tables(resource, locks);
+        self.0.extend(tables.map(|table| (table, Some(branch))));
     }
 
-    pub(super) fn remove(&mut self, xid: Xid, resource: &Resource, locks: &[RowLock]) {
-        for (table, count) in tables(resource, locks) {
-            if let Entry::Occupied(mut held) = self.0.entry((table, Some(xid))) {
-                *held.get_mut() = held.get().saturating_sub(count);
-                if *held.get() == 0 {
-                    held.remove();
-                }
-            }
+    pub(super) fn remove(&mut self, branch: Branch, resource: &Resource, locks: &[RowLock]) {
+        for table in tables(resource, locks) {
+            self.0.remove(&(table, Some(branch)));
         }
     }
 
@@ -66,10 +59,10 @@ impl Writers {
         &self,
         resource: &Resource,
         table: &str,
-    ) -> impl Iterator<Item = Xid> + use<'_> {
+    ) -> impl Iterator<Item = Branch> + use<'_> {
         let table = id(resource, table.as_bytes());
-        let following = self.0.range((table, None)..).map(|(key, _)| *key);
-        following.map_while(move |(id, xid)| xid.filter(|_| id == table))
+        let following = self.0.range((table, None)..);
+        following.map_while(move |&(id, branch)| branch.filter(|_| id == table))
     }
 }
 
@@ -89,7 +82,7 @@ mod tests {
     }
 
     #[test]
-    fn transaction_is_listed_until_its_last_lock_in_the_table_is_released() {
+    fn branch_is_listed_until_its_locks_are_released() {
         let (xid, shop) = (Xid::new(7).expect("an XID"), Resource::from("shop"));
         let first = [
             lock("Stock", 1, LockMode::Exclusive),
@@ -98,14 +91,17 @@ mod tests {
         ];
         let second = [lock("Stock", 1, LockMode::Exclusive)];
         let mut writers = Writers::default();
-        writers.add(xid, &shop, &first);
-        writers.add(xid, &shop, &second);
+        writers.add((xid, BranchId(1)), &shop, &first);
+        writers.add((xid, BranchId(2)), &shop, &second);
         assert_eq!(writers.of(&shop, "parent").count(), 0);
         assert_eq!(writers.of(&Resource::from("bank"), "stock").count(), 0);
 
-        writers.remove(xid, &shop, &first);
-        assert_eq!(Vec::from_iter(writers.of(&shop, "STOCK")), [xid]);
-        writers.remove(xid, &shop, &second);
+        writers.remove((xid, BranchId(1)), &shop, &first);
+        assert_eq!(
+            Vec::from_iter(writers.of(&shop, "STOCK")),
+            [(xid, BranchId(2))]
+        );
+        writers.remove((xid, BranchId(2)), &shop, &second);
         assert_eq!(writers, Writers::default());
     }
 }

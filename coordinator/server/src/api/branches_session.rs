@@ -473,10 +473,13 @@ impl Reader {
         let writers = move |state: &State| {
             let all =
                 (wire.tables.iter()).flat_map(|table| state.writers_of_table(&resource, table));
-            let xids = Vec::from_iter(all.take(WRITERS_LISTED + 1).map(Xid::get));
-            let are_too_many = xids.len() > WRITERS_LISTED;
-            let xids = if are_too_many { Vec::new() } else { xids };
-            branch_event::Body::Writers(Writers { xids, are_too_many })
+            let mut all = all.map(|(xid, BranchId(branch))| (xid.get(), branch));
+            let (xids, branches) = all.by_ref().take(WRITERS_LISTED).unzip();
+            branch_event::Body::Writers(Writers {
+                xids,
+                branches,
+                are_too_many: all.next().is_some(),
+            })
         };
         Ok(Job::Read(Box::new(move |state| match state {
             Ok(state) => session.push(tag, writers(state)),

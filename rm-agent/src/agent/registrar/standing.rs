@@ -47,12 +47,14 @@ impl SessionRegistrar {
         &self,
         resource: &str,
         tables: Vec<String>,
-    ) -> Option<Vec<u64>> {
+    ) -> Option<Vec<(u64, u32)>> {
         let resource = resource.to_owned();
         let body = RequestBody::AskWriters(AskWriters { resource, tables });
         let session = self.connected_session()?;
         match session.call(body, Call::once(SETTLED_TIMEOUT)).await {
-            Ok(EventBody::Writers(writers)) if !writers.are_too_many => Some(writers.xids),
+            Ok(EventBody::Writers(writers)) if !writers.are_too_many => {
+                Some(writers.xids.into_iter().zip(writers.branches).collect())
+            }
             _ => None,
         }
     }

@@ -6,7 +6,8 @@
 //! records as usual.
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, HashMap},
+    sync::Arc,
     time::{Duration, Instant},
 };
 
@@ -20,6 +21,54 @@ use crate::{
     limits,
     registrar::{LockKey, RowCheck, RowLocks},
 };
+
+/// For how many sets of tables a listing is kept.
+const MOST_LISTINGS: usize = 64;
+
+/// The XID and the branch of an undo record, as `undo_log` has them.
+pub(crate) type RecordId = (i64, i32);
+
+/// What has been read of some undo records.
+pub(crate) type Listing<R> = BTreeMap<RecordId, Arc<R>>;
+
+/// Splits `ids` into the listing of those that are `known`, and the others. A record never changes.
+pub(crate) fn relist<R>(known: &Listing<R>, ids: Vec<RecordId>) -> (Listing<R>, Vec<RecordId>) {
+    let mut new = Vec::new();
+    let listed = ids.into_iter().filter_map(|id| {
+        let record = known.get(&id);
+        new.extend(record.is_none().then_some(id));
+        Some((id, Arc::clone(record?)))
+    });
+    (listed.collect(), new)
+}
+
+/// The last listing for each set of tables during a crowd, whose records need not be fetched again.
+#[derive(Debug)]
+pub(crate) struct Listings<R>(Mutex<HashMap<Vec<String>, Arc<Listing<R>>>>);
+
+impl<R> Default for Listings<R> {
+    fn default() -> Self {
+        Self(Mutex::default())
+    }
+}
+
+impl<R> Listings<R> {
+    pub(crate) fn last(&self, tables: &[String]) -> Arc<Listing<R>> {
+        self.0.lock().get(tables).cloned().unwrap_or_default()
+    }
+
+    pub(crate) fn keep(&self, tables: &[String], listing: &Arc<Listing<R>>) {
+        let mut listings = self.0.lock();
+        if listings.len() >= MOST_LISTINGS {
+            listings.clear();
+        }
+        listings.insert(tables.to_vec(), Arc::clone(listing));
+    }
+
+    pub(crate) fn forget(&self) {
+        self.0.lock().clear();
+    }
+}
 
 #[derive(Debug, Default)]
 pub(crate) struct Crowd(Mutex<State>);
@@ -94,19 +143,17 @@ impl<DB: Dialect> AtPool<DB> {
         self.unless_slow(are_free).await.unwrap_or(false)
     }
 
-    /// In a crowd, the transactions that can still undo rows of tables with these names, and perhaps others.
-    pub(crate) async fn writers_in_crowd<'a>(
-        &self,
-        tables: impl Iterator<Item = &'a str>,
-    ) -> Option<BTreeSet<i64>> {
-        let tables = Vec::from_iter(tables.map(str::to_owned));
+    /// In a crowd, the branches that can still undo rows of tables with these names, and perhaps others.
+    /// Some may not have committed their records yet.
+    pub(crate) async fn writers_in_crowd(&self, tables: &[String]) -> Option<Vec<RecordId>> {
         // The coordinator knows the case of no other letters.
         if !tables.iter().all(|name| name.is_ascii()) || !self.is_crowded() {
             return None;
         }
-        let writers = self.registrar().writers(self.resource(), tables);
+        let writers = self.registrar().writers(self.resource(), tables.to_vec());
         let writers = self.unless_slow(writers).await.flatten()?;
-        Some(writers.into_iter().map(u64::cast_signed).collect())
+        let id = |(xid, branch): (u64, u32)| (xid.cast_signed(), branch.cast_signed());
+        Some(writers.into_iter().map(id).collect())
     }
 
     async fn unless_slow<T>(&self, answer: impl Future<Output = T>) -> Option<T> {

@@ -1,7 +1,7 @@
 //! Lists the undo records of a database that can still be undone.
 
 use std::{
-    collections::{BTreeMap, HashMap, HashSet},
+    collections::{HashMap, HashSet},
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering},
@@ -10,7 +10,7 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use sqlx::Row as _;
+use sqlx::{Row as _, mysql::MySqlRow};
 use tokio::sync::OnceCell;
 
 use super::{
@@ -23,7 +23,10 @@ use crate::{
         lock_key::hash,
     },
     clock,
-    engine::phase_two::finish::UNDOABLE,
+    engine::{
+        phase_two::finish::UNDOABLE,
+        pool::crowd::{self, Listings, RecordId, relist},
+    },
     limits,
     mariadb::{AtPool, codes, error_number, shared_read::SharedRead, undone},
 };
@@ -31,11 +34,8 @@ use crate::{
 /// How many records one query fetches.
 const RECORDS_PER_READ: usize = 64;
 
-/// For how many sets of tables a listing is kept.
-const MOST_LISTINGS: usize = 64;
-
 /// The open records, by XID and branch.
-pub(in crate::mariadb) type Listing = Arc<BTreeMap<(i64, i32), Arc<OpenRecord>>>;
+pub(in crate::mariadb) type Listing = Arc<crowd::Listing<OpenRecord>>;
 
 /// An undo record that was open when it was listed.
 #[derive(Debug)]
@@ -97,8 +97,7 @@ impl OpenRecord {
 #[derive(Debug, Default)]
 pub(in crate::mariadb) struct OpenRecords {
     listing: SharedRead<Listing>,
-    /// The last listing for each set of tables during a crowd, whose records need not be fetched again.
-    of_tables: Mutex<HashMap<Vec<String>, Listing>>,
+    of_tables: Listings<OpenRecord>,
     /// When a branch was last seen to write each table.
     written: Mutex<HashMap<Arc<str>, Instant>>,
 }
@@ -128,13 +127,20 @@ impl AtPool {
     pub(in crate::mariadb) async fn list_open_records(&self) -> Result<Listing, sqlx::Error> {
         let read = async |known: Option<Listing>| {
             // The index skips the markers of undone branches, which stay for a while.
-            let all = "undone_by IS NULL";
-            let listing = self
-                .read_open_records(all, known.unwrap_or_default())
-                .await?;
+            let list = format!(
+                "SELECT xid, branch_id FROM undo_log WHERE log_status = {UNDOABLE} AND undone_by IS NULL"
+            );
+            let listed = match self.undos().query(&list).await {
+                // A migration tool has emptied the database.
+                Err(error) if error_number(&error) == Some(codes::NO_SUCH_TABLE) => Vec::new(),
+                listed => listed?,
+            };
+            let id = |row: &MySqlRow| Ok((row.try_get(0)?, row.try_get(1)?));
+            let ids = listed.iter().map(id).collect::<Result<_, sqlx::Error>>()?;
+            let listing = self.read_records(ids, known.unwrap_or_default()).await?;
             self.crowd().note_count(listing.len());
             if listing.len() <= limits::CROWD {
-                self.open_records().of_tables.lock().clear();
+                self.open_records().of_tables.forget();
             }
             Ok(listing)
         };
@@ -146,26 +152,13 @@ impl AtPool {
         &self,
         tables: &[String],
     ) -> Result<Listing, sqlx::Error> {
-        let writers = self
-            .writers_in_crowd(tables.iter().map(String::as_str))
-            .await;
-        match writers.filter(|writers| writers.len() <= limits::CROWD) {
-            None => self.list_open_records().await,
-            Some(writers) if writers.is_empty() => Ok(Listing::default()),
-            Some(writers) => {
-                let writers = Vec::from_iter(writers.iter().map(i64::to_string)).join(", ");
-                let of_tables = &self.open_records().of_tables;
-                let known = of_tables.lock().get(tables).cloned().unwrap_or_default();
-                let condition = format!("xid IN ({writers})");
-                let listing = self.read_open_records(&condition, known).await?;
-                let mut of_tables = of_tables.lock();
-                if of_tables.len() >= MOST_LISTINGS {
-                    of_tables.clear();
-                }
-                of_tables.insert(tables.to_vec(), Arc::clone(&listing));
-                Ok(listing)
-            }
-        }
+        let Some(writers) = self.writers_in_crowd(tables).await else {
+            return self.list_open_records().await;
+        };
+        let listings = &self.open_records().of_tables;
+        let listing = self.read_records(writers, listings.last(tables)).await?;
+        listings.keep(tables, &listing);
+        Ok(listing)
     }
 
     /// Counts the open undo records during a [crowd](crate::engine::pool::crowd). At other times, each
@@ -180,30 +173,20 @@ impl AtPool {
         }
     }
 
-    async fn read_open_records(
+    /// Those of these records that are `known` or open.
+    async fn read_records(
         &self,
-        condition: &str,
+        ids: Vec<RecordId>,
         known: Listing,
     ) -> Result<Listing, sqlx::Error> {
-        let open = format!("FROM undo_log WHERE log_status = {UNDOABLE}");
-        let list = format!("SELECT xid, branch_id {open} AND {condition}");
-        let listed = match self.undos().query(&list).await {
-            // A migration tool has emptied the database.
-            Err(error) if error_number(&error) == Some(codes::NO_SUCH_TABLE) => Vec::new(),
-            listed => listed?,
-        };
-        let (mut listing, mut new) = (BTreeMap::new(), Vec::new());
-        for row in listed {
-            let (xid, branch) = (row.try_get(0)?, row.try_get(1)?);
-            match known.get(&(xid, branch)) {
-                Some(record) => drop(listing.insert((xid, branch), Arc::clone(record))),
-                None => new.push(format!("xid = {xid} AND branch_id = {branch}")),
-            }
-        }
+        let (mut listing, new) = relist(&known, ids);
         for new in new.chunks(RECORDS_PER_READ) {
-            let keys = new.join(" OR ");
-            let fetch =
-                format!("SELECT xid, branch_id, rollback_info, row_keys {open} AND ({keys})");
+            let key = |(xid, branch): &RecordId| format!("xid = {xid} AND branch_id = {branch}");
+            let fetch = format!(
+                "SELECT xid, branch_id, rollback_info, row_keys FROM undo_log \
+                 WHERE log_status = {UNDOABLE} AND ({})",
+                Vec::from_iter(new.iter().map(key)).join(" OR ")
+            );
             for row in self.undos().query(&fetch).await? {
                 // The rollback of a damaged record is stuck whatever happens to its rows.
                 let tables = UndoRecord::decode(row.try_get(2)?)

@@ -167,6 +167,14 @@ async fn ordinary_write_in_a_crowd_waits_for_undecided_rows_and_survives_a_hung_
     let next = "SELECT FROM stock WHERE product < 3 FOR UPDATE SKIP LOCKED";
     assert_eq!(ordinary.run(next).await?, "SELECT 1, idle");
     assert_eq!(branch.run(next).await?, "SELECT 2, idle");
+    // A writer that is known already adds a branch, and another one comes and goes.
+    let (later, other) = (next.replace("< 3", "IN (3, 4, 5)"), f.begin().await?);
+    branch.ok(&[&FREE.replace("= 2", "= 3")]).await?;
+    let mut client = proxy.client_in(other).await?;
+    client.ok(&[&FREE.replace("= 2", "= 4")]).await?;
+    assert_eq!(ordinary.run(&later).await?, "SELECT 1, idle");
+    f.commit(other).await?;
+    assert_eq!(ordinary.run(&later).await?, "SELECT 2, idle");
     let coordinator = f.coordinator.as_ref().context("it is running")?;
     coordinator.signal(Signal::STOP)?;
     let written = ordinary.ok(&[FREE; 2]).await;
