@@ -75,6 +75,8 @@ pub struct Cascade {
     pub table: Arc<Table>,
     pub effect: Effect,
     children: HashMap<TableName, Arc<Table>>,
+    /// By oid, the form of each table whose images lack the values that all its updates leave alone.
+    updated: HashMap<u32, Arc<Table>>,
     /// Why the cascaded changes cannot be undone, if they cannot. An UPDATE may run anyway, because
     /// it usually assigns a referenced column the value that it already has.
     refusal: Option<String>,
@@ -104,6 +106,11 @@ impl Cascade {
     pub fn child(&self, key: &IncomingKey) -> &Arc<Table> {
         &self.children[&key.child_table]
     }
+
+    /// The form of a table in which to read the rows that the cascade may update, but does not delete.
+    pub fn for_update<'a>(&'a self, table: &'a Table) -> &'a Table {
+        self.updated.get(&table.oid).map_or(table, |it| it)
+    }
 }
 
 /// A table that a cascading foreign key changes, with the kind of change.
@@ -130,12 +137,16 @@ impl Walk {
                 table: Arc::clone(table),
                 effect: effect.clone(),
                 children: HashMap::new(),
+                updated: HashMap::new(),
                 refusal: None,
             },
             pending: Vec::new(),
             seen: HashSet::new(),
             unknown: None,
         };
+        if *effect != Effect::Delete {
+            walk.cascade.updated.insert(table.oid, Arc::clone(table));
+        }
         walk.follow(table, effect);
         walk
     }
@@ -144,8 +155,16 @@ impl Walk {
         self.pending.pop()
     }
 
-    pub fn visit(&mut self, reached: Reached, table: &Arc<Table>) {
+    /// `untouched` has the large columns that the change certainly leaves alone, if it is an update.
+    pub fn visit(&mut self, reached: Reached, table: &Arc<Table>, mut untouched: Vec<usize>) {
         self.follow(table, &reached.effect);
+        if reached.effect != Effect::Delete {
+            let updated = &mut self.cascade.updated;
+            if let Some(other) = updated.get(&table.oid) {
+                untouched.retain(|column| other.left_out.contains(column));
+            }
+            updated.insert(table.oid, table.leaving_out(untouched.into_iter()));
+        }
         let children = &mut self.cascade.children;
         children.insert(reached.table, Arc::clone(table));
     }

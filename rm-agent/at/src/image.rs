@@ -120,6 +120,14 @@ fn unwrap_fields(table: &Table, fields: &mut Vec<(u32, Value)>) -> Result<(), Im
     Ok(())
 }
 
+/// Lets the images of an updated row supply each other with the values that only one has left out.
+pub fn complete_pair(before: &mut Option<RowImage>, after: &mut Option<RowImage>) {
+    if let (Some(before), Some(after)) = (before, after) {
+        before.complete_from(after);
+        after.complete_from(before);
+    }
+}
+
 impl RowImage {
     /// The positions of the values that were [left out](left_out).
     pub fn left_out(&self) -> impl Iterator<Item = usize> {

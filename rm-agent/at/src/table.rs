@@ -209,6 +209,13 @@ impl Table {
         })
     }
 
+    /// Whether an update of the columns for which `may_change` is true needs whole images. An undo
+    /// deletes and inserts a row whose key has changed, and a cascade reads the rows that it starts from.
+    pub fn may_move(&self, may_change: impl Fn(usize) -> bool) -> bool {
+        let may_change = |column: usize| may_change(column) || self.columns[column].generated;
+        self.key.iter().copied().any(&may_change) || self.cascading_keys_for(&may_change).is_some()
+    }
+
     /// Finds a foreign key whose ON UPDATE action cascades from a column for which `changed` is
     /// true.
     pub fn cascading_keys_for(&self, changed: impl Fn(usize) -> bool) -> Option<&IncomingKey> {

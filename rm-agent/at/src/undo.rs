@@ -2,7 +2,10 @@
 
 mod journal;
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 pub use self::journal::Mark;
 use self::journal::{Entry, Previous};
@@ -49,6 +52,8 @@ pub struct Changes {
     orphans: bool,
     /// The hashes of the rows that were locked without a change.
     relied_on: Vec<i64>,
+    /// The oids of the tables whose images have lacked values since the last `take_unread`.
+    unread: BTreeSet<u32>,
     /// Columns that did not change are left out of the record.
     narrow: bool,
     /// Intermediate row states are also kept, as far as constraints may need them.
@@ -104,6 +109,11 @@ impl Changes {
     /// The values by which an undo record lists the rows that were locked without a change.
     pub fn relied_on(&self) -> impl Iterator<Item = i64> {
         self.relied_on.iter().copied().map(lock_key::relied_on)
+    }
+
+    /// The oids of the tables in which changes have left large values unread since the last call.
+    pub fn take_unread(&mut self) -> BTreeSet<u32> {
+        std::mem::take(&mut self.unread)
     }
 
     /// Adds the keys that `other` has collected.
@@ -202,6 +212,9 @@ impl Changes {
     ) -> Result<(), Error> {
         if self.is_lenient {
             self.check_size()?;
+        }
+        if after.iter().any(|it| it.left_out().next().is_some()) {
+            self.unread.insert(table.oid);
         }
         if before == after {
             // The row is unchanged, but the application has seen that it exists, so it must be

@@ -24,16 +24,16 @@ use crate::{
 };
 
 /// Locks the rows that a foreign key cascade would change when these locked rows are deleted.
-pub(super) async fn lock_cascade(
+pub(super) async fn lock_cascade<'a>(
     connection: &mut MySqlConnection,
-    cascade: Option<&Cascade>,
+    cascade: Option<&'a Cascade>,
     rows: &[RowImage],
-) -> Result<Option<Affected>, sqlx::Error> {
+) -> Result<Option<(&'a Cascade, Affected)>, sqlx::Error> {
     let Some(cascade) = cascade else {
         return Ok(None);
     };
     let locked = cascade::lock::<MySql>(connection, cascade, rows.to_vec());
-    locked.await.map(Some)
+    Ok(Some((cascade, locked.await?)))
 }
 
 impl Cascading for MySql {

@@ -34,7 +34,7 @@ use crate::{
         image::{RowImage, Value},
         mysql::{NO_LIMIT, quote_qualified, statement::Write},
         statement::WriteKind,
-        table::{Table, is_same_column},
+        table::Table,
         undo::Changes,
     },
     engine::{planning::allowed::Allowed, transaction::cascade},
@@ -98,10 +98,10 @@ impl ChangePlan {
             None => text.by_keys(&quote_qualified(&table.schema, &table.name)),
         };
         let keeps_joins = write.joins && write.kind == WriteKind::Update;
-        let imaged = if allowed.full_images || view.is_some() {
-            Arc::clone(table)
+        let imaged = if write.kind == WriteKind::Update && view.is_none() {
+            table.leaving_out(images::untouched(info, &write.assigned, allowed).into_iter())
         } else {
-            without_untouched(write, info)
+            Arc::clone(table)
         };
         Ok(Self {
             kind: write.kind,
@@ -171,8 +171,8 @@ impl ChangePlan {
         let affected = lock_cascade(connection, self.cascade.as_ref(), &before).await?;
         let steps = writing.run(connection, true, |_| Ok(())).await?;
         progress.wrote = true;
-        if let Some(affected) = affected {
-            cascade::record::<MySql>(connection, affected, changes).await?;
+        if let Some((plan, affected)) = affected {
+            cascade::record::<MySql>(connection, plan, affected, changes).await?;
             return Ok(steps);
         }
         match self.kind {
@@ -284,35 +284,6 @@ impl ChangePlan {
         }
         Ok(())
     }
-}
-
-/// The table without the large columns that a statement certainly leaves alone.
-fn without_untouched(write: &Write, info: &TableInfo) -> Arc<Table> {
-    let table = &info.table;
-    let is_assigned = |&position: &usize| {
-        let mut assigned = write.assigned.iter();
-        assigned.any(|name| is_same_column(name, &table.columns[position].name))
-    };
-    // An undo deletes and inserts a row whose key has changed, and a cascade reads whole rows.
-    let may_move = |position: &usize| {
-        is_assigned(position)
-            || table.columns[*position].generated
-            || info.set_on_update.contains(position)
-    };
-    if write.kind != WriteKind::Update
-        || !info.triggers.is_empty()
-        || table.key.iter().any(may_move)
-        || table.cascading_keys_for(|it| may_move(&it)).is_some()
-    {
-        return Arc::clone(table);
-    }
-    let is_large = |&position: &usize| {
-        let column = &table.columns[position];
-        let mut names = ["text", "blob"].into_iter();
-        images::may_be_large(column) || names.any(|name| column.type_name.starts_with(name))
-    };
-    let large = (0..table.columns.len()).filter(is_large);
-    table.leaving_out(large.filter(|position| !is_assigned(position)))
 }
 
 fn adds_only(write: &Write, table: &Table) -> Option<Vec<(usize, usize)>> {

@@ -6,12 +6,14 @@ use sqlx::{
     mysql::{MySqlArguments, MySqlRow},
 };
 
+use super::catalog::TableInfo;
 use crate::{
     at::{
         image::{RowImage, Value, left_out},
         mysql::{quote, types::Class},
-        table::{Column, Table},
+        table::{Column, Table, is_same_column},
     },
+    engine::planning::{allowed::Allowed, trigger_events::UPDATE},
     error::Error,
     limits,
 };
@@ -51,6 +53,24 @@ pub(super) fn outputs_as(table: &Table, reference: Option<&str>) -> Vec<String> 
     let mut outputs = Vec::from_iter(table.columns.iter().enumerate().map(output));
     outputs.extend(guard(table, reference));
     outputs
+}
+
+/// Like [`outputs`] of the whole `table`, but for a row that meets the SQL `condition` they read no more
+/// than those of `lean`, a form of it that leaves values out.
+pub(super) fn outputs_if(table: &Table, lean: &Table, condition: &str) -> Vec<String> {
+    let mut less = outputs(lean).into_iter();
+    let choose = |whole: String| match less.next().unwrap_or_else(|| "'0'".to_owned()) {
+        same if same == whole => whole,
+        less => format!("IF({condition}, {less}, {whole})"),
+    };
+    outputs(table).into_iter().map(choose).collect()
+}
+
+/// Marks the values that an image of this table does not have.
+pub(super) fn mark_left_out(table: &Table, values: &mut [Value]) {
+    for &position in &table.left_out {
+        values[position] = left_out();
+    }
 }
 
 /// The expression that reads a column for a row image.
@@ -94,6 +114,33 @@ pub(super) fn may_be_large(column: &Column) -> bool {
         .any(|large| column.type_name.starts_with(large))
 }
 
+/// The large columns that an update of the `assigned` ones certainly leaves alone, and that its images
+/// can do without.
+pub(super) fn untouched(
+    info: &TableInfo,
+    assigned: &[impl AsRef<str>],
+    allowed: &Allowed,
+) -> Vec<usize> {
+    let table = &info.table;
+    let may_change = |position: usize| {
+        let name = &table.columns[position].name;
+        assigned.iter().any(|it| is_same_column(it.as_ref(), name))
+            || info.set_on_update.contains(&position)
+    };
+    if allowed.full_images
+        || info.triggers.iter().any(|it| it.may_fire(UPDATE))
+        || table.may_move(may_change)
+    {
+        return Vec::new();
+    }
+    let is_large = |column: &Column| {
+        let mut names = ["text", "blob"].into_iter();
+        may_be_large(column) || names.any(|name| column.type_name.starts_with(name))
+    };
+    let positions = 0..table.columns.len();
+    Vec::from_iter(positions.filter(|&it| is_large(&table.columns[it]) && !may_change(it)))
+}
+
 /// The expression that yields 1 if a value is too large, 2 if the table needs a session in UTC and
 /// this is not one, and otherwise 0.
 fn guard(table: &Table, reference: Option<&str>) -> Option<String> {
@@ -128,9 +175,7 @@ pub(super) fn image(row: &MySqlRow, first: usize, table: &Table) -> Result<RowIm
     for index in first..first + table.columns.len() {
         values.push(value(row, index)?);
     }
-    for &position in &table.left_out {
-        values[position] = left_out();
-    }
+    mark_left_out(table, &mut values);
     if table.needs_utc.is_some() || guarded(table).next().is_some() {
         let guard: Option<Vec<u8>> = row.try_get_unchecked(first + table.columns.len())?;
         if let (Some(part), Some(b"2")) = (&table.needs_utc, guard.as_deref()) {

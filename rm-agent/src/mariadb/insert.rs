@@ -27,7 +27,7 @@ use super::{
     catalog::TableInfo,
     codes,
     definitions::Assumed,
-    error_number,
+    error_number, images,
     keys::MAX_PARAMETERS,
     missed::Misses,
     plan::refuse,
@@ -42,11 +42,12 @@ use crate::{
         image::RowImage,
         lock_key::LockKeys,
         mysql::{
-            insert::{Cell, CellKind, InsertParts, OnConflict},
+            insert::{Cell, CellKind, InsertParts, OnConflict, OwnValue},
             statement::Write,
         },
         table::Table,
     },
+    engine::planning::allowed::Allowed,
     error::Error,
 };
 
@@ -80,6 +81,8 @@ pub(crate) struct InsertPlan {
     /// For REPLACE: deletes the conflicting rows, after which the statement runs as an INSERT.
     replace_plan: Option<ReplacePlan>,
     images: Images,
+    /// The table as the images of conflicting rows show it.
+    lean: Arc<Table>,
     unclear_serials: Option<Box<UnclearSerials>>,
 }
 
@@ -91,15 +94,21 @@ enum Images {
 }
 
 impl Images {
-    fn new(sql: &str, write: &Write, info: &TableInfo, has_view: bool) -> Result<Self, Error> {
+    fn new(
+        sql: &str,
+        write: &Write,
+        info: &TableInfo,
+        lean: &Arc<Table>,
+        has_view: bool,
+    ) -> Result<Self, Error> {
         let parts = write.insert.as_ref().expect("only called for an INSERT");
         match info.server {
             // RETURNING would show only the view's columns.
             _ if has_view => ByKey::new(sql, write, parts, info)?
                 .for_view()
                 .map(Self::ByKey),
-            Server::MariaDb => Self::on_mariadb(sql, write, parts, info),
-            Server::MySql => Self::on_mysql(sql, write, parts, info),
+            Server::MariaDb => Self::on_mariadb(sql, write, parts, info, lean),
+            Server::MySql => Self::on_mysql(sql, write, parts, info, lean),
         }
     }
 
@@ -108,6 +117,7 @@ impl Images {
         write: &Write,
         parts: &InsertParts,
         info: &TableInfo,
+        lean: &Arc<Table>,
     ) -> Result<Self, Error> {
         if parts.names_new_row {
             return Err(refuse(
@@ -117,11 +127,11 @@ impl Images {
         }
         let is_plain = matches!(parts.conflict, OnConflict::Fail | OnConflict::Replace(_));
         if write.returning.is_some() || !is_plain {
-            return Returned::new(sql, write, parts, info).map(Self::Returned);
+            return Returned::new(sql, write, parts, info, lean).map(Self::Returned);
         }
         ByKey::new(sql, write, parts, info)
             .map(Self::ByKey)
-            .or_else(|why| match Returned::new(sql, write, parts, info) {
+            .or_else(|why| match Returned::new(sql, write, parts, info, lean) {
                 Ok(returned) => Ok(Self::Returned(returned)),
                 Err(_) => Err(why),
             })
@@ -132,13 +142,14 @@ impl Images {
         write: &Write,
         parts: &InsertParts,
         info: &TableInfo,
+        lean: &Arc<Table>,
     ) -> Result<Self, Error> {
         match parts.conflict {
             OnConflict::Fail | OnConflict::Replace(_) => {
                 ByKey::new(sql, write, parts, info).map(Self::ByKey)
             }
             OnConflict::Ignore | OnConflict::Update(_) => {
-                ConflictingInsert::new(sql, write, parts, info).map(Self::ConflictingInsert)
+                ConflictingInsert::new(sql, write, parts, info, lean).map(Self::ConflictingInsert)
             }
         }
     }
@@ -161,6 +172,7 @@ impl InsertPlan {
         info: &Arc<TableInfo>,
         view: Option<Arc<SimpleView>>,
         cascade: Option<Cascade>,
+        allowed: &Allowed,
     ) -> Result<Self, Error> {
         let table = Arc::clone(&info.table);
         let mut sql = sql.to_owned();
@@ -171,7 +183,16 @@ impl InsertPlan {
             // into the SQL stay valid.
             sql.replace_range(word.clone(), "INSERT ");
         }
-        let images = Images::new(&sql, write, info, view.is_some())?;
+        let mut lean = Arc::clone(&table);
+        if let OnConflict::Update(_) = parts.conflict {
+            let of_new_row = parts.own.iter().filter_map(|own| match own {
+                OwnValue::OfNewRow(name) => Some(name),
+                OwnValue::LastInsertId(_) | OwnValue::Kept(_) => None,
+            });
+            let assigned = Vec::from_iter(write.assigned.iter().chain(of_new_row));
+            lean = table.leaving_out(images::untouched(info, &assigned, allowed).into_iter());
+        }
+        let images = Images::new(&sql, write, info, &lean, view.is_some())?;
         Ok(Self {
             table,
             visible: view
@@ -184,6 +205,7 @@ impl InsertPlan {
             dependence: Dependence::of(&sql, write),
             replace_plan,
             images,
+            lean,
             unclear_serials: UnclearSerials::of(&sql, write, info).map(Box::new),
         })
     }
@@ -241,7 +263,13 @@ impl InsertPlan {
         if let Some(unclear) = &self.unclear_serials
             && let Some(write) = unclear.resolve(connection, statement).await?
         {
-            resolved = match Images::new(&unclear.sql, &write, &unclear.info, self.view.is_some()) {
+            resolved = match Images::new(
+                &unclear.sql,
+                &write,
+                &unclear.info,
+                &self.lean,
+                self.view.is_some(),
+            ) {
                 // RETURNING shows the rows, whoever has chosen their keys.
                 Err(_) if matches!(self.images, Images::Returned(_)) => None,
                 images => Some(images?),

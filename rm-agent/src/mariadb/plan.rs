@@ -347,9 +347,9 @@ impl Planner {
             ));
         }
         let plan = match &write.insert {
-            Some(parts) => {
-                WritePlan::Insert(InsertPlan::new(sql, write, parts, info, view, deleted)?.into())
-            }
+            Some(parts) => WritePlan::Insert(
+                InsertPlan::new(sql, write, parts, info, view, deleted, &self.allowed)?.into(),
+            ),
             None => WritePlan::Change(
                 ChangePlan::new(sql, write, info, view, deleted, has_view, &self.allowed)?.into(),
             ),
@@ -381,7 +381,11 @@ impl Planner {
             let child = self.table(&reached.table, connection, age).await?;
             check_reached(&self.allowed, &child, &reached.effect)
                 .map_err(|why| through_cascade(table, why))?;
-            walk.visit(reached, &child.table);
+            let untouched = match &reached.effect {
+                Effect::Update(assigned) => images::untouched(&child, assigned, &self.allowed),
+                Effect::Delete => Vec::new(),
+            };
+            walk.visit(reached, &child.table, untouched);
         }
         Ok(walk.finish()?)
     }

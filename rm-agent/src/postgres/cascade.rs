@@ -59,7 +59,7 @@ pub(super) async fn delete(
     arguments.add(places).map_err(sqlx::Error::Encode)?;
     let delete = statement.with_text(sql, arguments);
     let done = delete.run(connection, true, |_| Ok(())).await?;
-    cascade::record::<Postgres>(connection, affected, changes).await?;
+    cascade::record::<Postgres>(connection, cascade, affected, changes).await?;
     changes.end_statement().map_err(Error::from)?;
     Ok((done, found))
 }

@@ -5,7 +5,7 @@ use sqlx::{Row as _, postgres::PgRow};
 use super::plan::WritePlan;
 use crate::{
     at::{
-        image::{ImageError, RowImage},
+        image::{ImageError, RowImage, complete_pair},
         postgres::rewrite::captured,
         table::Table,
     },
@@ -29,10 +29,7 @@ pub(super) fn images(
             .then(|| image(row, &mut column, table))
             .transpose()?;
         // A value that the write has left alone can be compressed in just one of the two.
-        if let (Some(before), Some(after)) = (&mut before, &mut after) {
-            before.complete_from(after);
-            after.complete_from(before);
-        }
+        complete_pair(&mut before, &mut after);
         return Ok((before, after));
     }
     let began: String = row.try_get(row.len() - 1)?;
@@ -49,7 +46,9 @@ pub(super) fn images(
         };
         !plan.keeps_key || plan.table.key.iter().all(same)
     };
-    Ok((before.filter(is_own), after))
+    let mut before = before.filter(is_own);
+    complete_pair(&mut before, &mut after);
+    Ok((before, after))
 }
 
 /// Decodes the image in the column before `end`, and moves `end` back to that column.

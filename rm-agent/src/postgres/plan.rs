@@ -154,6 +154,8 @@ struct Planning<'a> {
     undeclared: Option<String>,
     /// The statement fires an allowed trigger that may write to other rows.
     hides_writes: bool,
+    /// See [`WritePlan::stamps`].
+    stamps: Vec<(Arc<Table>, i64)>,
 }
 
 fn catalog_error(error: sqlx::Error) -> Error {
@@ -306,6 +308,7 @@ impl Planner {
             defeats_capture: None,
             undeclared: None,
             hides_writes: false,
+            stamps: Vec::new(),
         }
     }
 }

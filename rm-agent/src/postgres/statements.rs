@@ -67,7 +67,8 @@ impl AtConnection {
                 // An ordinary write that changes a referenced value waits for its tables instead.
                 Some(cascade) if self.own_branch().own.capture.is_none() && !self.is_ordinary() => {
                     let written = self.write_referenced(statement, plan, cascade).await;
-                    written.map_err(|failed| failed.error)
+                    let steps = written.map_err(|failed| failed.error)?;
+                    self.check_stamps(plan).await.map(|()| steps)
                 }
                 _ => self.run_write(&watch, statement, plan).await,
             },
@@ -244,7 +245,8 @@ impl AtConnection {
                 Err(error) if is_ordinary && holds_tracking_failure(&error) => {
                     changes.mark_incomplete();
                 }
-                deleted => return deleted,
+                Err(error) => return Err(error),
+                Ok(deleted) => return self.check_stamps(plan).await.map(|()| deleted),
             }
         }
         let imaging = match &plan.for_keys {
@@ -253,7 +255,6 @@ impl AtConnection {
         };
         let statement = statement.with_images(&imaging.sql);
         let (mut found, mut is_outdated) = (plan.misses.begin(), false);
-        let mut has_left_out = false;
         let run = statement.run(self.pooled.get(), plan.returns, |row| {
             let (before, after) = match images(row, plan, &imaging.table) {
                 Err(error) if is_ordinary && holds_tracking_failure(&error) => {
@@ -265,7 +266,6 @@ impl AtConnection {
             };
             found.add(&plan.table, before.as_ref().or(after.as_ref()));
             if records {
-                has_left_out |= after.iter().any(|it| it.left_out().next().is_some());
                 changes
                     .record(&plan.table, before, after, plan.adds_only)
                     .map_err(Error::from)?;
@@ -278,20 +278,24 @@ impl AtConnection {
             changes.mark_incomplete();
             self.pool.planner().forget();
         }
-        if has_left_out && !is_ordinary {
-            self.check_stamp(plan).await?;
-        }
+        self.check_stamps(plan).await?;
         Ok((steps, found))
     }
 
     /// Fails if a recent migration may have made a write change the values that it has not read.
-    async fn check_stamp(&mut self, plan: &WritePlan) -> Result<(), sqlx::Error> {
-        let query = sqlx::query_scalar(AssertSqlSafe(stamp_sql(&plan.table)));
-        let stamp: Option<i64> = query.fetch_one(self.pooled.get()).await?;
-        if stamp == plan.stamp {
+    async fn check_stamps(&mut self, plan: &WritePlan) -> Result<(), sqlx::Error> {
+        let unread = self.own_branch().changes.take_unread();
+        if self.is_ordinary() {
             return Ok(());
         }
-        let table = plan.table.display_name();
-        Err(Error::TableChanged { table }.into())
+        for (table, planned) in plan.stamps.iter().filter(|it| unread.contains(&it.0.oid)) {
+            let query = sqlx::query_scalar(AssertSqlSafe(stamp_sql(table)));
+            let stamp: Option<i64> = query.fetch_one(self.pooled.get()).await?;
+            if stamp != Some(*planned) {
+                let table = table.display_name();
+                return Err(Error::TableChanged { table }.into());
+            }
+        }
+        Ok(())
     }
 }

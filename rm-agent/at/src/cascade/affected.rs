@@ -9,7 +9,7 @@ use std::{
 use super::Effect;
 use crate::{
     error::Error,
-    image::RowImage,
+    image::{RowImage, complete_pair},
     statement::TableName,
     table::Table,
     undo::{Changes, RowChange, identity},
@@ -64,7 +64,10 @@ impl Affected {
         self.count += 1;
         let found = self.count;
         let row = self.row(table, &image);
-        row.before.get_or_insert(image);
+        match &mut row.before {
+            Some(known) => known.complete_from(&image),
+            None => row.before = Some(image),
+        }
         row.found = found;
         row.may_be_deleted |= *effect == Effect::Delete;
     }
@@ -111,7 +114,13 @@ impl Affected {
             rows.check_moves()?;
             let mut found: Vec<Row> = rows.rows.into_values().collect();
             found.sort_by_key(|row| std::cmp::Reverse(row.found));
-            for Row { before, after, .. } in found {
+            for Row {
+                mut before,
+                mut after,
+                ..
+            } in found
+            {
+                complete_pair(&mut before, &mut after);
                 let list = match (&before, &after) {
                     (Some(_), Some(_)) => &mut kept,
                     (Some(_), None) => &mut gone,

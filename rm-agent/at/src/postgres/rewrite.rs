@@ -38,7 +38,15 @@ pub fn image(table: &Table, reference: &str) -> String {
 /// Like `image`, for a row that may exist only in a query. `home` is the oid of the table that
 /// holds, or would hold, the row.
 pub fn image_of(table: &Table, reference: &str, home: &str) -> String {
-    let mut sql = format!("ROW({home}, {}", columns_of(table, reference));
+    image_if(table, reference, home, "true")
+}
+
+/// Like `image_of`, but values are only left out if the SQL condition `may_leave_out` holds.
+fn image_if(table: &Table, reference: &str, home: &str, may_leave_out: &str) -> String {
+    let mut sql = format!(
+        "ROW({home}, {}",
+        columns_of(table, reference, may_leave_out)
+    );
     for column in table.columns.iter().filter(|c| c.as_text) {
         let name = format!("{reference}.{}", quote(&column.name));
         let _ = write!(sql, ", {}", text_form(&name, column.type_oid));
@@ -76,7 +84,7 @@ const LARGE_VALUE: usize = 1_024;
 const MAX_OUTPUTS: usize = 1_664;
 
 /// The fields of an image that stand for the table's columns.
-fn columns_of(table: &Table, reference: &str) -> String {
+fn columns_of(table: &Table, reference: &str, may_leave_out: &str) -> String {
     if table.left_out.is_empty() {
         return format!("{reference}.*");
     }
@@ -87,8 +95,8 @@ fn columns_of(table: &Table, reference: &str) -> String {
             format!("pg_catalog.pg_typeof({name})")
         } else if table.left_out.contains(&position) {
             format!(
-                "CASE WHEN pg_catalog.pg_column_size({name}) > {LARGE_VALUE} THEN NULL \
-                 ELSE pg_catalog.record_send(ROW({name})) END"
+                "CASE WHEN pg_catalog.pg_column_size({name}) > {LARGE_VALUE} AND {may_leave_out} \
+                 THEN NULL ELSE pg_catalog.record_send(ROW({name})) END"
             )
         } else {
             name
@@ -135,11 +143,23 @@ const CAPTURED: &str = "'accede.before'";
 /// setting, and RETURNING reads it for the same row. The statement's timestamp is prefixed to tell
 /// the image from a stale one.
 fn rewrite_upsert(sql: &str, statement: &WriteStatement, table: &Table) -> Rewritten {
-    let image = image(table, &statement.reference);
+    let reference = &statement.reference;
+    let before = image(table, reference);
     let mut text = sql[statement.body.clone()].to_owned();
     let capture = format!(
         "pg_catalog.set_config({CAPTURED}, pg_catalog.concat(pg_catalog.statement_timestamp(), \
-         '=', pg_catalog.encode(pg_catalog.record_send({image}), 'hex')), true) IS NOT NULL"
+         '=', pg_catalog.encode(pg_catalog.record_send({before}), 'hex')), true) IS NOT NULL"
+    );
+    // A new row is recorded whole.
+    let is_updated = format!(
+        "pg_catalog.starts_with(pg_catalog.current_setting({CAPTURED}, true), \
+         pg_catalog.concat(pg_catalog.statement_timestamp(), '='))"
+    );
+    let after = image_if(
+        table,
+        reference,
+        &format!("{reference}.tableoid"),
+        &is_updated,
     );
     let _ = match &statement.condition {
         Some(condition) => writeln!(
@@ -156,7 +176,7 @@ fn rewrite_upsert(sql: &str, statement: &WriteStatement, table: &Table) -> Rewri
     }
     let _ = write!(
         text,
-        "pg_catalog.current_setting({CAPTURED}, true) AS accede_before, {image} AS accede_after, \
+        "pg_catalog.current_setting({CAPTURED}, true) AS accede_before, {after} AS accede_after, \
          pg_catalog.set_config({CAPTURED}, pg_catalog.statement_timestamp()::text, true) \
          AS accede_began"
     );

@@ -167,6 +167,73 @@ pub(super) async fn cascading_update_of_a_row_with_a_large_value_is_undone<DB: T
     assert!(f.dumps(&["page", "link"]).await == before);
 }
 
+/// Eight documents of 5 MB each, whose rows together exceed the limit of an undo record.
+async fn documents<DB: TestDatabase>() -> Fixture<DB> {
+    let ([text, _], rows) = (
+        DB::LONG,
+        (1..=8).map(|id| format!("({id}, 'a', NULL, 0, REPEAT('x', 5000000))")),
+    );
+    let f = Fixture::<DB>::new("").await;
+    f.execute(&format!(
+        "CREATE TABLE author (name VARCHAR(9) PRIMARY KEY);
+         CREATE TABLE document (id INT PRIMARY KEY, author VARCHAR(9), original INT, views INT, body {text},
+           FOREIGN KEY (author) REFERENCES author (name) ON DELETE SET NULL ON UPDATE CASCADE,
+           FOREIGN KEY (original) REFERENCES document (id) ON DELETE SET NULL);
+         INSERT INTO author VALUES ('a'); INSERT INTO document VALUES {};
+         UPDATE document SET original = 1",
+        Vec::from_iter(rows).join(", ")
+    ))
+    .await;
+    f
+}
+
+async fn assert_undone<DB: TestDatabase>(f: &Fixture<DB>, tables: &[&str], cases: &[&[&str]]) {
+    let before = f.dumps(tables).await;
+    for (number, statements) in (1..).zip(cases) {
+        let (xid, case) = (xid(number), format!("{statements:?}"));
+        f.branch(xid, statements).await.expect(&case);
+        assert!(f.dumps(tables).await != before, "{case}");
+        f.roll_back(xid, 1).await.expect(&case);
+        f.registrar.end(xid);
+        assert!(f.dumps(tables).await == before, "{case}");
+    }
+}
+
+pub(super) async fn values_that_a_foreign_key_leaves_alone_count_toward_no_limit<
+    DB: TestDatabase,
+>() {
+    let cases: &[&[&str]] = &[
+        &["UPDATE author SET name = 'b'"],
+        &["DELETE FROM author", "DELETE FROM document WHERE id = 1"],
+    ];
+    assert_undone(&documents::<DB>().await, &["author", "document"], cases).await;
+}
+
+/// The first page has more than MariaDB can return in hex.
+pub(super) async fn upsert_leaves_large_values_unread_but_records_a_new_row_whole<
+    DB: TestDatabase,
+>() {
+    let f = Fixture::<DB>::new(&pages::<DB>()).await;
+    f.execute("UPDATE page SET summary = REPEAT('x', 9000000) WHERE id = 1")
+        .await;
+    let on_conflict = if DB::PARAMETER == "?" {
+        "ON DUPLICATE KEY UPDATE"
+    } else {
+        "ON CONFLICT (id) DO UPDATE SET"
+    };
+    let upsert =
+        |rows: &str| format!("INSERT INTO page VALUES {rows} {on_conflict} views = page.views + 1");
+    let old = upsert("(1, 'a', 0, '', '')");
+    let mixed =
+        upsert("(2, 'b', 0, '', ''), (7, 'y', 0, REPEAT('y', 500000), ''), (1, 'a', 0, '', '')");
+    let cases: &[&[&str]] = &[
+        &[&old],
+        &[&mixed, &mixed],
+        &[&mixed, "DELETE FROM page WHERE id > 1"],
+    ];
+    assert_undone(&f, &["page"], cases).await;
+}
+
 pub(super) async fn insert_of_the_most_rows_may_have_sixty_columns<DB: TestDatabase>() {
     let columns = Vec::from_iter((1..60).map(|n| format!("c{n} INT"))).join(", ");
     let table = format!("CREATE TABLE wide (id INT PRIMARY KEY, {columns})");

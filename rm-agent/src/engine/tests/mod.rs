@@ -322,6 +322,8 @@ macro_rules! on_servers {
                 small_update_of_large_rows_fits_in_the_undo_record,
                 values_that_an_update_leaves_unread_are_restored,
                 cascading_update_of_a_row_with_a_large_value_is_undone,
+            values_that_a_foreign_key_leaves_alone_count_toward_no_limit,
+            upsert_leaves_large_values_unread_but_records_a_new_row_whole,
                 insert_of_the_most_rows_may_have_sixty_columns,
                 many_rows_are_restored_whatever_their_order,
             }

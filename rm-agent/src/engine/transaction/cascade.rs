@@ -85,11 +85,12 @@ pub(crate) async fn lock<DB: Cascading>(
 /// After a statement: reads the rows that its cascades could reach again, and records what changed.
 pub(crate) async fn record<DB: Cascading>(
     connection: &mut DB::Connection,
+    cascade: &Cascade,
     mut affected: Affected,
     changes: &mut Changes,
 ) -> Result<(), sqlx::Error> {
     for (table, rows) in affected.befores() {
-        for row in read_again::<DB>(connection, &table, &rows).await? {
+        for row in read_again::<DB>(connection, cascade.for_update(&table), &rows).await? {
             affected.after(&table, row);
         }
     }
@@ -138,7 +139,15 @@ async fn descend<DB: Cascading>(
     while let Some((parent, effect, rows)) = levels.pop_front() {
         for (key, effect) in effect.cascading_keys(parent) {
             let child = cascade.child(key);
-            let link = Link { parent, key, child };
+            let imaged = match effect {
+                Effect::Delete => child,
+                Effect::Update(_) => cascade.for_update(child),
+            };
+            let link = Link {
+                parent,
+                key,
+                child: imaged,
+            };
             let strength = effect.lock_strength(child);
             let mut new = Vec::new();
             for rows in rows.chunks(ROWS_AT_ONCE) {
@@ -300,7 +309,7 @@ impl<DB: Cascading> AtConnection<DB> {
             affected.after(table, row);
         }
         let branch = self.branch.as_mut().expect("only called for a branch");
-        record::<DB>(connection, affected, &mut branch.changes).await?;
+        record::<DB>(connection, cascade, affected, &mut branch.changes).await?;
         branch.changes.end_statement().map_err(Error::from)?;
         branch.changed_referenced = true;
         Ok(steps)

@@ -22,7 +22,7 @@ use super::{
 };
 use crate::{
     at::{
-        image::{RowImage, Value},
+        image::{RowImage, Value, complete_pair},
         mysql::{
             insert::{InsertParts, OnConflict, OwnValue},
             quote,
@@ -63,6 +63,8 @@ const RETRY_SAVEPOINT: &str = "accede_tried";
 pub(super) struct ConflictingInsert {
     sql: String,
     table: Arc<Table>,
+    /// The table as the images of conflicting rows show it.
+    lean: Arc<Table>,
     rows: NamedRows,
     /// The statement updates conflicting rows, and saves their before images.
     updates: bool,
@@ -98,6 +100,7 @@ impl ConflictingInsert {
         write: &Write,
         parts: &InsertParts,
         info: &TableInfo,
+        lean: &Arc<Table>,
     ) -> Result<Self, Error> {
         let table = Arc::clone(&info.table);
         let is_key = |name: &String| {
@@ -115,7 +118,7 @@ impl ConflictingInsert {
         }
         let mut text = sql[..write.head.span.end].to_owned();
         let updates = if let OnConflict::Update(place) = parts.conflict {
-            text.insert_str(place, &capture_assignment(write, parts, info));
+            text.insert_str(place, &capture_assignment(write, parts, info, lean));
             true
         } else {
             false
@@ -123,6 +126,7 @@ impl ConflictingInsert {
         Ok(Self {
             sql: rows.keep(&text),
             table,
+            lean: Arc::clone(lean),
             rows,
             updates,
             moves,
@@ -231,7 +235,7 @@ impl ConflictingInsert {
             for image in images.filter(|image| !image.is_empty()) {
                 let own = image.strip_suffix(OTHER_KEY_MARKER.as_bytes());
                 has_other_key |= own.is_some();
-                conflicting.push(read_image(own.unwrap_or(image), &self.table)?);
+                conflicting.push(read_image(own.unwrap_or(image), &self.lean)?);
             }
         }
         Ok((conflicting, has_other_key))
@@ -279,7 +283,7 @@ impl ConflictingInsert {
         let others = before.iter().filter(|(key, _)| !after.contains_key(*key));
         let others: Vec<RowImage> = others.map(|(_, row)| row.clone()).collect();
         for rows in others.chunks(max_rows_per_statement(&self.table)) {
-            after.extend(read_by_key(connection, &self.table, rows).await?);
+            after.extend(read_by_key(connection, &self.lean, rows).await?);
         }
         let adds_up = after.len() == before.len() + run.inserted;
         Ok(adds_up.then_some(RowStates { before, after }))
@@ -317,7 +321,8 @@ impl ConflictingInsert {
         for row in conflicting {
             *times.entry(key(table, row)).or_default() += 1;
         }
-        for (before, after) in changes {
+        for (mut before, mut after) in changes {
+            complete_pair(&mut before, &mut after);
             let stays = before == after;
             // IGNORE left an existing row untouched.
             if stays && !self.updates {
@@ -339,7 +344,12 @@ impl ConflictingInsert {
 
 /// Builds the assignment that saves a row's before image and changes nothing. It assigns a column
 /// that the user also assigns, so that it does not affect which columns count as changed.
-fn capture_assignment(write: &Write, parts: &InsertParts, info: &TableInfo) -> String {
+fn capture_assignment(
+    write: &Write,
+    parts: &InsertParts,
+    info: &TableInfo,
+    lean: &Table,
+) -> String {
     let table = &*info.table;
     let own = parts.own.iter().map(|own| match own {
         OwnValue::OfNewRow(name) | OwnValue::LastInsertId(name) | OwnValue::Kept(name) => name,
@@ -366,7 +376,7 @@ fn capture_assignment(write: &Write, parts: &InsertParts, info: &TableInfo) -> S
     let same_key: Vec<String> = same_key.collect();
     let image = format!(
         "{}, IF({}, '', '{OTHER_KEY_MARKER}')",
-        image_text(&write.reference, table),
+        image_text(&write.reference, lean),
         same_key.join(" AND ")
     );
     let [(first, enough), more @ ..] = CAPTURE_VARIABLES;

@@ -148,8 +148,8 @@ impl ReplacePlan {
             progress.wrote = true;
             done.extend(steps.into_iter().filter_map(Either::left));
         }
-        if let Some(affected) = affected {
-            cascade::record::<MySql>(connection, affected, &mut branch.changes).await?;
+        if let Some((plan, affected)) = affected {
+            cascade::record::<MySql>(connection, plan, affected, &mut branch.changes).await?;
             return Ok(DeletedRows { rows, done });
         }
         if done.rows_affected() != rows.len() as u64 {

@@ -39,6 +39,8 @@ use crate::{
 pub(super) struct Returned {
     sql: String,
     table: Arc<Table>,
+    /// The table as the images of conflicting rows show it.
+    lean: Arc<Table>,
     /// The RETURNING clause has two more columns: one reads an upsert's before image from the
     /// variable that saved it, and one resets that variable.
     captures: bool,
@@ -59,11 +61,12 @@ impl Returned {
         write: &Write,
         parts: &InsertParts,
         info: &TableInfo,
+        lean: &Arc<Table>,
     ) -> Result<Self, Error> {
         let table = Arc::clone(&info.table);
         let mut text = sql[..write.head.span.end].trim_end().to_owned();
         let captures = if let OnConflict::Update(place) = parts.conflict {
-            text.insert_str(place, &capture(&write.reference, info)?);
+            text.insert_str(place, &capture(&write.reference, info, lean)?);
             true
         } else {
             false
@@ -72,13 +75,13 @@ impl Returned {
             Some(list) => vec![sql[list.clone()].trim().to_owned()],
             None => Vec::new(),
         };
-        let images = images::outputs(&table).into_iter().enumerate();
+        let key = quote(&table.columns[table.key[0]].name);
+        let before = format!("IF({key} IS NULL, NULL, {CAPTURED})");
+        let images = images::outputs_if(&table, lean, &format!("{before} IS NOT NULL"));
+        let images = images.into_iter().enumerate();
         outputs.extend(images.map(|(number, output)| format!("{output} AS accede_after{number}")));
         if captures {
-            let key = quote(&table.columns[table.key[0]].name);
-            outputs.push(format!(
-                "IF({key} IS NULL, NULL, {CAPTURED}) AS accede_before"
-            ));
+            outputs.push(format!("{before} AS accede_before"));
             outputs.push(format!("({CAPTURED} := NULL) AS accede_taken"));
         }
         let mut auto_updated = info.set_on_update.clone();
@@ -108,6 +111,7 @@ impl Returned {
         Ok(Self {
             sql: format!("{text}\nRETURNING {}", outputs.join(", ")),
             table,
+            lean: Arc::clone(lean),
             captures,
             auto_updated,
             tally,
@@ -140,12 +144,15 @@ impl Returned {
         let steps = inserting
             .run(connection, keep, |row| {
                 let first = row.len().saturating_sub(width);
-                let after = images::image(row, first, table)?;
+                let mut after = images::image(row, first, table)?;
                 let before = if self.captures {
-                    captured(row, table)?
+                    captured(row, &self.lean)?
                 } else {
                     None
                 };
+                if before.is_some() {
+                    images::mark_left_out(&self.lean, &mut after.values);
+                }
                 if let Some(keys) = keys.as_deref_mut() {
                     add_keys(keys, table, &after);
                 }
@@ -204,11 +211,12 @@ impl Returned {
         if rows.is_empty() {
             return Ok(());
         }
-        let mut now = run::read_by_key(connection, table, &rows).await?;
-        for (key, (before, _)) in conflicting {
-            let after = now
+        let mut now = run::read_by_key(connection, &self.lean, &rows).await?;
+        for (key, (before, shown)) in conflicting {
+            let mut after = now
                 .remove(&key)
                 .ok_or_else(|| row_error(table, "it was not found after the insert"))?;
+            after.complete_from(&shown);
             branch
                 .changes
                 .record(table, before, Some(after), false)
@@ -238,7 +246,10 @@ pub(super) fn assigns_key(write: &Write, parts: &InsertParts, table: &Table) -> 
 
 /// The expression that encodes a row's image as one string for [`read_image`]; NULL if too large.
 pub(super) fn image_text(reference: &str, table: &Table) -> String {
-    let parts = table.columns.iter().map(|column| {
+    let parts = table.columns.iter().enumerate().map(|(position, column)| {
+        if table.left_out.contains(&position) {
+            return "'-'".to_owned();
+        }
         let value = images::output(column, Some(reference));
         format!("IF({value} IS NULL, '-', COALESCE(HEX({value}), '!'))")
     });
@@ -247,7 +258,7 @@ pub(super) fn image_text(reference: &str, table: &Table) -> String {
 }
 
 /// Builds the assignment that saves a row's before image and changes nothing.
-fn capture(reference: &str, info: &TableInfo) -> Result<String, Error> {
+fn capture(reference: &str, info: &TableInfo, lean: &Table) -> Result<String, Error> {
     let table = &*info.table;
     let qualified = |name: &str| format!("{reference}.{}", quote(name));
     let position = unchanged_column(info)?;
@@ -259,7 +270,7 @@ fn capture(reference: &str, info: &TableInfo) -> Result<String, Error> {
     };
     Ok(format!(
         " {column} = IF(({CAPTURED} := COALESCE({}, '!')) IS NULL, {same}, {same}),",
-        image_text(reference, table)
+        image_text(reference, lean)
     ))
 }
 
@@ -312,6 +323,7 @@ pub(super) fn read_image(text: &[u8], table: &Table) -> Result<RowImage, sqlx::E
         });
     }
     if values.len() == table.columns.len() {
+        images::mark_left_out(table, &mut values);
         Ok(RowImage { values })
     } else {
         Err(malformed())

@@ -29,8 +29,9 @@ pub(crate) struct WritePlan {
     pub(in crate::postgres) imaging: Imaging,
     /// A cheaper form of an INSERT or a DELETE whose images are not recorded.
     pub(in crate::postgres) for_keys: Option<Imaging>,
-    /// The table's [stamp](TableInfo::stamp) when the statement was planned.
-    pub(in crate::postgres) stamp: Option<i64>,
+    /// The tables whose large values it may leave unread, with their [stamps](TableInfo::stamp) when
+    /// the statement was planned.
+    pub(in crate::postgres) stamps: Vec<(Arc<Table>, i64)>,
     pub(in crate::postgres) has_before: bool,
     pub(in crate::postgres) has_after: bool,
     /// The before image is returned as text, next to the time at which the statement began.
@@ -99,8 +100,14 @@ impl Planning<'_> {
         let needs_more_privileges = !info.may_read || info.row_security && is_blind;
         let reads = write.from.is_some() || has_word(sql, &["select"]);
         let mut imaged = Arc::clone(table);
-        if write.kind == WriteKind::Update && !self.planner.shared.allowed.full_images {
-            imaged = without_untouched(&info, write, &operation);
+        // After a suppressed update, an upsert could take the next new row for a conflicting one.
+        let may_mix_up = write.updates_on_conflict
+            && operation
+                .fires(&info)
+                .iter()
+                .any(|it| it.may_suppress_update());
+        if !write.assigned.is_empty() && !may_mix_up {
+            imaged = table.leaving_out(self.untouched(&info, &operation).into_iter());
         }
         let for_keys = (write.assigned.is_empty() && !info.large.is_empty()).then(|| {
             let table = info.for_keys();
@@ -120,7 +127,7 @@ impl Planning<'_> {
                 table: imaged,
             },
             for_keys,
-            stamp: info.stamp,
+            stamps: std::mem::take(&mut self.stamps),
             has_before,
             has_after,
             captured,
@@ -238,7 +245,8 @@ impl Planning<'_> {
             let child = self.reached_table(&reached.table).await?;
             let checked = self.check_reached(&child, &reached.effect).await;
             checked.map_err(|why| through_cascade(table, why))?;
-            walk.visit(reached, &child.table);
+            let untouched = self.untouched(&child, &RowOperation::by_key(&reached.effect));
+            walk.visit(reached, &child.table, untouched);
         }
         let cascade = walk.finish()?;
         if let (Some(function), Some(_)) = (&self.undeclared, &cascade) {
@@ -297,34 +305,29 @@ impl Planning<'_> {
             (Err(error), _) => Err(error),
         }
     }
-}
 
-/// The table without the large columns that an UPDATE certainly leaves alone.
-fn without_untouched(
-    info: &TableInfo,
-    write: &WriteStatement,
-    operation: &RowOperation,
-) -> Arc<Table> {
-    // PostgreSQL's own triggers for this type are not among the table's.
-    const TSVECTOR: u32 = 3614;
-    let (table, triggers) = (&info.table, operation.fires(info));
-    let may_change = |&position: &usize| {
-        let column = &table.columns[position];
-        write.assigned.iter().any(|name| **name == *column.name)
-            || triggers.iter().any(|it| it.may_change(&column.name))
-            || column.type_oid == TSVECTOR && !column.generated
-    };
-    // An undo deletes and inserts a row whose key has changed, and a cascade reads whole rows.
-    let may_move = |position: &usize| may_change(position) || table.columns[*position].generated;
-    let is_known = |name: &String| table.column(name).is_some();
-    if table.key.iter().any(may_move)
-        || table.cascading_keys_for(|it| may_move(&it)).is_some()
-        || !write.assigned.iter().all(is_known)
-        || info.stamp.is_none()
-    {
-        return Arc::clone(table);
+    /// The large columns that an update certainly leaves alone, and that its images can do without.
+    fn untouched(&mut self, info: &TableInfo, operation: &RowOperation) -> Vec<usize> {
+        // PostgreSQL's own triggers for this type are not among the table's.
+        const TSVECTOR: u32 = 3614;
+        let (table, triggers) = (&info.table, operation.fires(info));
+        let may_change = |&position: &usize| {
+            let column = &table.columns[position];
+            operation.changed.contains(&*column.name)
+                || triggers.iter().any(|it| it.may_change(&column.name))
+                || column.type_oid == TSVECTOR && !column.generated
+        };
+        let is_known = |name: &String| table.column(name).is_some();
+        let Some(stamp) = info.stamp.filter(|_| {
+            !self.planner.shared.allowed.full_images
+                && operation.changed.iter().all(is_known)
+                && !table.may_move(|it| may_change(&it))
+        }) else {
+            return Vec::new();
+        };
+        self.stamps.push((Arc::clone(table), stamp));
+        Vec::from_iter(info.large.iter().copied().filter(|it| !may_change(it)))
     }
-    table.leaving_out(info.large.iter().copied().filter(|it| !may_change(it)))
 }
 
 /// An UPDATE cannot restore the value of a GENERATED ALWAYS AS IDENTITY column.
