@@ -40,7 +40,8 @@ fn unfinished_query() -> String {
     )
 }
 
-/// Returns each [`Relation`] that has the name of one of the tables.
+/// Returns each [`Relation`] that has the name of one of the tables, once for itself and once for each
+/// table that inherits from it.
 fn relations_query(tables: &[LockedTable]) -> String {
     let names = Vec::from_iter(tables.iter().map(|locked| literal(&locked.table.name)));
     format!(
@@ -50,7 +51,13 @@ fn relations_query(tables: &[LockedTable]) -> String {
              SELECT FROM pg_catalog.pg_attribute, aclexplode(attacl)
              WHERE attrelid = c.oid AND privilege_type = 'SELECT')
          FROM pg_catalog.pg_class c JOIN pg_catalog.pg_namespace n ON n.oid = c.relnamespace
-         JOIN pg_catalog.pg_class root ON root.oid = coalesce(pg_partition_root(c.oid), c.oid)
+         CROSS JOIN LATERAL (
+           WITH RECURSIVE family (id) AS (
+             SELECT coalesce(pg_partition_root(c.oid)::oid, c.oid)
+             UNION SELECT inhrelid FROM pg_catalog.pg_inherits, family
+             WHERE inhparent = id AND c.relkind = 'r' AND c.relhassubclass)
+           SELECT id FROM family) member
+         JOIN pg_catalog.pg_class root ON root.oid = member.id
          JOIN pg_catalog.pg_namespace home ON home.oid = root.relnamespace
          WHERE c.relname = ANY (ARRAY[{}]::name[]) AND c.relkind IN ('r', 'p', 'v', 'm', 'f')",
         names.join(", ")
@@ -74,7 +81,11 @@ impl Unfinished {
 
     /// The condition that none of these transactions has written a row, except the statement's own.
     /// That is the only one whose rows are visible while it is in progress.
-    fn exclude(&self, reference: &str) -> String {
+    ///
+    /// The server must not be asked about an id beyond the statement's snapshot, because a frozen row
+    /// may have one that is not assigned yet. Such a row is skipped only if the snapshot does not see it,
+    /// as when the statement follows a concurrent update.
+    fn exclude(&self, LockedTable { table, reference }: &LockedTable) -> String {
         let (next, running) = (self.next, undone::array(self.running.iter().copied()));
         // A row has only the lower 32 bits of an id. Take the nearest id that has them.
         let lowest = next - (1 << 31);
@@ -83,9 +94,13 @@ impl Unfinished {
             u32::MAX
         );
         format!(
-            "CASE WHEN {id} = ANY ('{running}'::int8[]) OR {id} BETWEEN {next} AND {} \
-             THEN pg_catalog.pg_xact_status({id}::text::xid8) = 'in progress' ELSE true END",
-            next + FUTURE_TRANSACTION_IDS
+            "CASE WHEN NOT ({id} = ANY ('{running}'::int8[]) OR {id} BETWEEN {next} AND {}) THEN true \
+             WHEN {id} < pg_catalog.pg_snapshot_xmax(pg_catalog.pg_current_snapshot())::text::int8 \
+             THEN pg_catalog.pg_xact_status({id}::text::xid8) = 'in progress' \
+             ELSE EXISTS (SELECT FROM {} accede_seen \
+               WHERE accede_seen.ctid = {reference}.ctid AND accede_seen.xmin = {reference}.xmin OFFSET 0) END",
+            next + FUTURE_TRANSACTION_IDS,
+            quoted_name(table)
         )
     }
 }
@@ -128,7 +143,8 @@ struct Relation {
     oid: i64,
     schema: String,
     name: String,
-    /// The schema and the name under which its rows are recorded, which differ for a partition.
+    /// The schema and the name under which its rows are recorded, which differ for a partition
+    /// and for a child.
     root: (String, String),
     columns: Vec<String>,
     /// A view has no `xmin`, and a role that may select only some columns cannot read it.
@@ -162,30 +178,51 @@ impl Relation {
         locked: &LockedTable,
         namesakes: &[&Self],
         written: &[&WrittenKeys],
-    ) -> Option<String> {
+    ) -> Result<Option<String>, Error> {
         let is_own = |it: &&&WrittenKeys| *it.schema == self.root.0 && *it.table == self.root.1;
-        let names = &written.iter().find(is_own)?.columns;
+        let Some(names) = written.iter().find(is_own).map(|it| &it.columns) else {
+            return Ok(None);
+        };
         let has_key = |relation: &&Self| {
             let has = |name: &Arc<str>| relation.columns.iter().any(|column| **column == **name);
             names.iter().all(has)
         };
-        if !namesakes.iter().all(has_key) {
-            return None;
+        if !has_key(&self) {
+            return Err(Error::Statement {
+                part: format!(
+                    "SKIP LOCKED cannot pass over the undecided rows of {}, whose key is no part of {}",
+                    self.root.1, self.name
+                ),
+                advice: format!("select from {} itself", self.root.1),
+            });
         }
+        let list = |prefix: &str| {
+            let columns = names.iter().map(|name| format!("{prefix}{}", quote(name)));
+            Vec::from_iter(columns).join(", ")
+        };
+        let key = if namesakes.iter().all(has_key) {
+            format!("ROW({})", list(&format!("{}.", locked.reference)))
+        } else {
+            // The outer query supplies the columns that the statement's table may lack.
+            format!(
+                "(SELECT (SELECT ROW({}) FROM (SELECT {}.*) accede_row) FROM (SELECT {}) accede_others)",
+                list(""),
+                locked.reference,
+                list("NULL AS ")
+            )
+        };
         let keys = written.iter().filter(is_own).flat_map(|it| &it.keys);
         let keys = Vec::from_iter(keys.take(MAX_SKIPPED_ROWS).map(String::as_str));
-        let column = |name: &Arc<str>| format!("{}.{}", locked.reference, quote(name));
         // CASE keeps the planner from estimating the selectivity of each key.
-        Some(format!(
+        Ok(Some(format!(
             "CASE WHEN {}::regclass::oid = {} \
-             AND pg_catalog.encode(pg_catalog.substr(pg_catalog.record_send(ROW({})), {}), 'hex') \
+             AND pg_catalog.encode(pg_catalog.substr(pg_catalog.record_send({key}), {}), 'hex') \
              = ANY (pg_catalog.string_to_array('{}', ',')) THEN false ELSE true END",
             literal(&quoted_name(&locked.table)),
             self.oid,
-            Vec::from_iter(names.iter().map(column)).join(", "),
             KEY_HEADER + 1,
             keys.join(","),
-        ))
+        )))
     }
 }
 
@@ -227,10 +264,12 @@ impl<R: Fn(String) -> F, F: Future<Output = Result<Vec<PgRow>, Error>>> Records<
         let written = Vec::from_iter(others.flat_map(|(_, tables)| tables.iter()));
         for locked in tables {
             let namesakes = Vec::from_iter(relations.iter().filter(|it| it.may_be(&locked)));
-            let by_key = |relation: &&Relation| relation.exclude(&locked, &namesakes, &written);
-            let mut own = Vec::from_iter(namesakes.iter().filter_map(by_key));
+            let mut own = Vec::new();
+            for relation in &namesakes {
+                own.extend(relation.exclude(&locked, &namesakes, &written)?);
+            }
             if !namesakes.is_empty() && namesakes.iter().all(|relation| relation.shows_xmin) {
-                own.push(unfinished.exclude(&locked.reference));
+                own.push(unfinished.exclude(&locked));
             }
             conditions.extend(own.into_iter().map(|condition| (locked.clone(), condition)));
         }

@@ -165,3 +165,25 @@ async fn rewritten_query_keeps_the_behavior_of_portals_views_and_errors() -> Res
     assert_eq!(take(&mut worker).await?, "error 0A000, idle");
     Ok(())
 }
+
+#[tokio::test]
+async fn undecided_job_is_skipped_beside_a_namesake_and_in_a_child_table() -> Result<()> {
+    let (f, proxy, owner) = with_undecided_job().await?;
+    let tables = "CREATE SCHEMA cron; CREATE TABLE cron.job (jobid bigint PRIMARY KEY);
+        INSERT INTO cron.job VALUES (1); INSERT INTO claim VALUES (5);
+        CREATE TABLE urgent (PRIMARY KEY (job)) INHERITS (claim)";
+    f.client().await?.ok(&[tables]).await?;
+    schema::capture(&f.url, &[]).await?;
+    let mut client = proxy.client_in(owner).await?;
+    client.ok(&["INSERT INTO urgent VALUES (1)"]).await?;
+    let mut worker = local(&proxy).await?;
+    let first = async |worker: &mut Client, table: &str| {
+        let sql = format!("SELECT * FROM {table} ORDER BY 1 LIMIT 1 FOR UPDATE SKIP LOCKED");
+        worker.run(&sql).await
+    };
+    assert_eq!(first(&mut worker, "job").await?, "row 2, SELECT 1, idle");
+    assert_eq!(first(&mut worker, "claim").await?, "row 5, SELECT 1, idle");
+    worker.ok(&["SET search_path = cron, public"]).await?;
+    assert_eq!(first(&mut worker, "job").await?, "row 1, SELECT 1, idle");
+    Ok(())
+}
