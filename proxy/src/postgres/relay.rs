@@ -188,7 +188,8 @@ impl Rules for Sql<'_> {
         searches: &[&Search],
         snapshot: Option<&str>,
     ) -> Option<Request> {
-        let branches = self.is_captured().then(|| self.shared.branches())?;
+        let is_possible = self.is_captured() && !self.tracker.is_migrating();
+        let branches = is_possible.then(|| self.shared.branches())?;
         branches.shortcut(label, searches.iter().map(|search| search.sql()), snapshot)
     }
 

@@ -1,5 +1,6 @@
 //! Tells from a statement's tokens, without the catalog, what it may read and which table it locks.
 
+mod migration;
 mod tables;
 mod written;
 
@@ -18,7 +19,10 @@ use crate::{
     token::{Token, TokenKind, is_keyword_at},
 };
 
-pub use written::written_table;
+pub use self::{
+    migration::{Migration, Reach},
+    written::written_table,
+};
 
 /// The dialect of a text.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -192,7 +196,17 @@ impl<'a> Text<'a> {
         (start..self.tokens.len()).find(|&it| self.tokens[it].depth == 0 && self.is(it, words))
     }
 
+    /// The identifier at `index`, as the catalog has it.
     fn name(&self, index: usize) -> Option<Cow<'a, str>> {
+        let name = self.spelled_name(index)?;
+        let kept = postgres::skim::truncated(&name);
+        if self.syntax == Syntax::Postgres && kept.len() < name.len() {
+            return Some(kept.to_owned().into());
+        }
+        Some(name)
+    }
+
+    fn spelled_name(&self, index: usize) -> Option<Cow<'a, str>> {
         let token = self.tokens.get(index)?;
         let text = &self.sql[token.span.clone()];
         let quote = match token.kind {

@@ -34,6 +34,7 @@ use super::{
     },
 };
 use crate::{
+    at::access::Migration,
     at::{
         access::Syntax,
         codec::{self, UndoRecord},
@@ -481,6 +482,13 @@ pub(crate) trait Dialect: Poolable + Driver {
     fn wait_in_advance<'c>(
         connection: &'c mut AtConnection<Self>,
         statement: &'c Statement<Self>,
+    ) -> BoxFuture<'c, Result<(), sqlx::Error>>;
+
+    /// Waits before a [migration](super::migration). `is_alone` says that it runs in no transaction.
+    fn before_migration<'c>(
+        connection: &'c mut AtConnection<Self>,
+        migration: &'c Migration,
+        is_alone: bool,
     ) -> BoxFuture<'c, Result<(), sqlx::Error>>;
 
     // --- the end of a branch

@@ -11,6 +11,7 @@ mod owned;
 
 pub(crate) mod bound;
 pub(crate) mod dialect;
+pub(crate) mod migration;
 pub(crate) mod phase_two;
 pub(crate) mod planning;
 pub(crate) mod pool;

@@ -23,6 +23,7 @@ use crate::engine::transaction::{
     raw::unrecorded,
 };
 use crate::{
+    at::access::Migration,
     at::{
         access::Syntax,
         mysql::{analysis, quote},
@@ -266,6 +267,14 @@ impl Dialect for MySql {
         _: &'c Branch,
     ) -> BoxFuture<'c, Result<(), Error>> {
         Box::pin(async { (pool.wait_for_all().await).map_err(Error::own_or_database(LOOKING)) })
+    }
+
+    fn before_migration<'c>(
+        connection: &'c mut AtConnection,
+        migration: &'c Migration,
+        _: bool,
+    ) -> BoxFuture<'c, Result<(), sqlx::Error>> {
+        Box::pin(connection.pool.before_migration(migration))
     }
 
     fn wait_in_advance<'c>(

@@ -6,6 +6,7 @@
 
 pub(super) mod footprint;
 mod marks;
+mod migration;
 pub(super) mod records;
 pub(super) mod rows;
 pub(super) mod statement;

@@ -9,6 +9,7 @@ use super::{
     capture::Capture,
     commit::{self, ID},
     connection::Session,
+    migration::Migrating,
     plan::Planner,
     settings::Names,
     undone, xa,
@@ -96,8 +97,8 @@ pub(crate) struct PgBranchState {
     pub(super) hides_writes: bool,
     /// The transaction may have locked a table so that no other session can read it.
     pub(super) excludes_readers: bool,
-    /// An ordinary transaction may have run TRUNCATE.
-    pub(super) truncates: bool,
+    /// Set once an ordinary transaction has run a migration.
+    pub(super) migrating: Option<Migrating>,
     /// The branch runs above READ COMMITTED, so its connection cannot see an undo that commits
     /// after the branch's snapshot.
     pub(super) keeps_snapshot: bool,

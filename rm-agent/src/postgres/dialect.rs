@@ -13,6 +13,7 @@ use super::{
 };
 use crate::engine::transaction::{modes::Modes, ordinary::text::Verb};
 use crate::{
+    at::access::Migration,
     at::{
         access::Syntax, named::keys::Parameter, postgres::analysis, savepoint::SavepointCommand,
         table::Table,
@@ -235,6 +236,20 @@ impl Dialect for Postgres {
             let deferred = sqlx::raw_sql("SET CONSTRAINTS ALL IMMEDIATE").execute(&mut *connection);
             deferred.await.map_err(Error::database("committing"))?;
             pool.wait_for_locked_tables(connection, branch).await
+        })
+    }
+
+    fn before_migration<'c>(
+        connection: &'c mut AtConnection,
+        migration: &'c Migration,
+        is_alone: bool,
+    ) -> BoxFuture<'c, Result<(), sqlx::Error>> {
+        Box::pin(async move {
+            let waited = connection.note_migration(migration).await;
+            if is_alone {
+                connection.own_branch().own.migrating = None;
+            }
+            Ok(waited?)
         })
     }
 

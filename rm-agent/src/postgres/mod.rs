@@ -12,6 +12,7 @@ mod dialect;
 mod images;
 mod locking;
 mod messages;
+mod migration;
 mod missed;
 mod ordinary;
 mod own_tables;

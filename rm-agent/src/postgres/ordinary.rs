@@ -12,7 +12,10 @@ use super::{
     undecided::{self, Concern, Unknown},
 };
 use crate::{
-    at::postgres::{skim::has_word, timeouts::is_local_setting},
+    at::{
+        access::{Migration, Syntax},
+        postgres::{skim::has_word, timeouts::is_local_setting},
+    },
     engine::{
         phase_two::finish::UNDOABLE,
         pool::connection::Poolable as _,
@@ -24,6 +27,11 @@ use crate::{
     limits,
     registrar::RowLocks,
 };
+
+/// Whether the session may have emptied `undo_log`.
+const HAS_LOCKED_UNDO_LOG: &str = "EXISTS (SELECT FROM pg_catalog.pg_locks
+    WHERE pid = pg_catalog.pg_backend_pid() AND mode IN ('RowExclusiveLock', 'AccessExclusiveLock')
+      AND relation IN (SELECT oid FROM pg_catalog.pg_class WHERE relname = 'undo_log'))";
 
 /// Whether a statement may change which tables later names resolve to.
 pub(super) fn changes_names(sql: &str) -> bool {
@@ -83,7 +91,11 @@ impl AtPool {
 
     /// Those of the [`writers`](Self::writers) that may still roll back. Fails if one of their undos is
     /// blocked by the session `backend`, which would then wait in vain.
-    async fn awaited(&self, condition: String, backend: Option<i32>) -> Result<Vec<i64>, Error> {
+    pub(super) async fn awaited(
+        &self,
+        condition: String,
+        backend: Option<i32>,
+    ) -> Result<Vec<i64>, Error> {
         let writers = self.writers(condition).await?;
         let xids = self.undecided_among(writers, None).await;
         if let Some(backend) = backend.filter(|_| !xids.is_empty()) {
@@ -114,17 +126,21 @@ impl AtPool {
         branch: &Branch,
     ) -> Result<(), Error> {
         let query = format!(
-            "SELECT pg_catalog.pg_backend_pid(); {}",
-            undecided::locked_tables(branch.own.truncates)
+            "SELECT pg_catalog.pg_backend_pid(), {HAS_LOCKED_UNDO_LOG}; {}",
+            undecided::SEARCHED_TABLES
         );
         let failed = || Error::database(undecided::LOOKING);
         let rows = sqlx::raw_sql(AssertSqlSafe(query)).fetch_all(connection);
         let rows = rows.await.map_err(failed())?;
         let backend = rows.first().and_then(|row| row.try_get(0).ok());
         let locked = undecided::texts(rows.get(1..).unwrap_or_default()).map_err(failed())?;
+        if let Some((migrating, backend)) = branch.own.migrating.as_ref().zip(backend)
+            && migrating.needs_check()
+        {
+            self.confirm_migration(branch, migrating, backend).await?;
+        }
         // A fixture that truncates all tables keeps other sessions from reading the undo records.
-        let has_undo_log = |row: &Vec<String>| row.first().is_some_and(|name| name == "undo_log");
-        if locked.is_empty() || locked.iter().any(has_undo_log) {
+        if locked.is_empty() || rows.first().and_then(|row| row.try_get(1).ok()) == Some(true) {
             return Ok(());
         }
         let tables = Vec::from_iter(undecided::tables_of("", &locked));
@@ -213,22 +229,34 @@ impl AtConnection {
     ) -> Result<Option<Vec<Step>>, sqlx::Error> {
         let sql = statement.sql.as_str();
         self.note_settings(statement);
-        let truncates = mentions(sql, &["TRUNCATE"]);
+        if let Some(migration) = Migration::of(sql, Syntax::Postgres) {
+            self.note_migration(&migration).await?;
+        }
         let locks = has_word(sql, &["for"]) && has_word(sql, &["update", "share"]);
         self.capture_everything().await?;
         let branch = self.own_branch();
-        branch.own.truncates |= truncates;
-        branch.own.excludes_readers |= truncates;
-        if locks || truncates {
-            branch.changes.mark_incomplete();
-        }
+        branch.own.excludes_readers |= mentions(sql, &["TRUNCATE"]);
         if !locks {
             return Ok(None);
         }
+        branch.changes.mark_incomplete();
         let run = statement.clone().unlimited();
         let steps = run.run(self.pooled.get(), true, |_| Ok(())).await?;
         self.wait_for_locked_tables().await?;
         Ok(Some(steps))
+    }
+
+    /// Precedes a migration in an ordinary transaction.
+    pub(super) async fn note_migration(&mut self, migration: &Migration) -> Result<(), Error> {
+        let branch = self.branch.as_mut().expect("only called for a branch");
+        let earlier = branch.own.migrating.take();
+        let migrating = self.pool.before_migration(branch, migration, earlier);
+        let migrating = Box::pin(migrating).await?;
+        if migrating.needs_check() {
+            branch.changes.mark_incomplete();
+        }
+        branch.own.migrating = Some(migrating);
+        Ok(())
     }
 
     /// Follows a statement whose rows the agent could not tell, because their table has changed or is locked.

@@ -13,7 +13,7 @@ use super::{Branch, undone};
 use crate::{
     at::{lock_key, postgres::skim::Words},
     clock,
-    engine::phase_two::finish::UNDOABLE,
+    engine::{migration::undecided_in_table, phase_two::finish::UNDOABLE},
     error::Error,
     limits,
     registrar::{RefusalCode, Refused, RowLocks},
@@ -32,15 +32,6 @@ FROM pg_catalog.pg_locks l JOIN pg_catalog.pg_class c ON c.oid = l.relation AND 
 JOIN pg_catalog.pg_class root ON root.oid = coalesce(pg_catalog.pg_partition_root(c.oid), c.oid)
 JOIN pg_catalog.pg_namespace n ON n.oid = root.relnamespace
 WHERE l.pid = pg_catalog.pg_backend_pid() AND l.mode IN ('RowShareLock', 'RowExclusiveLock')";
-
-/// Like [`SEARCHED_TABLES`], and with the tables that the transaction may have truncated.
-pub(super) fn locked_tables(truncates: bool) -> String {
-    if truncates {
-        SEARCHED_TABLES.replace("IN ('Row", "IN ('AccessExclusiveLock', 'Row")
-    } else {
-        SEARCHED_TABLES.to_owned()
-    }
-}
 
 /// Reads the result of [`SEARCHED_TABLES`].
 pub(super) fn texts(rows: &[PgRow]) -> Result<Vec<Vec<String>>, sqlx::Error> {
@@ -121,6 +112,8 @@ pub(super) fn xids(rows: &[PgRow]) -> Vec<i64> {
 pub(super) enum Unknown<'a> {
     /// Those that a statement has touched or missed.
     Searched(&'a [i64]),
+    /// Those that a migration changes or copies.
+    Migrated(&'a [i64]),
     /// Those of a very large write. With `None`, they may be in any table.
     Written(Option<&'a [i64]>),
 }
@@ -134,7 +127,9 @@ pub(super) async fn wait<F: Future<Output = Result<Vec<i64>, Error>>>(
     run: impl Fn(String) -> F,
 ) -> Result<(), Error> {
     let condition = match rows {
-        Unknown::Searched(tables) | Unknown::Written(Some(tables)) => has_any(tables),
+        Unknown::Searched(tables) | Unknown::Migrated(tables) | Unknown::Written(Some(tables)) => {
+            has_any(tables)
+        }
         Unknown::Written(None) => "true".to_owned(),
     };
     let mut awaited = run(condition).await?;
@@ -165,6 +160,9 @@ pub(super) fn rolling_back(holder: i64) -> Error {
 }
 
 fn timed_out(holder: u64, rows: Unknown<'_>) -> Error {
+    if let Unknown::Migrated(_) = rows {
+        return undecided_in_table(holder.cast_signed());
+    }
     let message = if let Unknown::Searched(_) = rows {
         format!(
             "Accede cannot tell which rows this statement has touched or missed, so it waits for \

@@ -210,7 +210,7 @@ pub(super) fn explain(error: Error, basis: &Basis) -> Error {
     undone.map_or(error, |undone| basis.stale_read(undone))
 }
 
-fn snapshot_in(row: &PgRow) -> Option<Snapshot> {
+pub(super) fn snapshot_in(row: &PgRow) -> Option<Snapshot> {
     Snapshot::parse(row.try_get("accede_snapshot").ok()?)
 }
 

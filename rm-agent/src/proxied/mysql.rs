@@ -3,6 +3,11 @@
 use std::{borrow::Cow, ops::Range};
 
 use super::Token;
+pub use crate::{
+    at::access::Migration,
+    engine::transaction::answer::{Answer, AnswerNotes},
+    mariadb::proxied::{Loan, Ordinary, Parameter, ROLLBACK, Work, count_undos, forget_tables},
+};
 use crate::{
     at::{
         mysql::{lexer, text},
@@ -12,10 +17,6 @@ use crate::{
     },
     error::Error,
     limits,
-};
-pub use crate::{
-    engine::transaction::answer::{Answer, AnswerNotes},
-    mariadb::proxied::{Loan, Ordinary, Parameter, ROLLBACK, Work, count_undos, forget_tables},
 };
 
 fn refusal(found: impl Into<Unsupported>) -> Error {
@@ -36,6 +37,13 @@ pub fn normalize(sql: &[u8], ansi_quotes: bool) -> Result<Cow<'_, str>, Error> {
 #[must_use]
 pub fn skips_locked(sql: &str) -> bool {
     !skip_locked::tables(sql, Syntax::MySql).is_empty()
+}
+
+/// The migration in a text, if it has one.
+#[must_use]
+pub fn migration(sql: &[u8], ansi_quotes: bool) -> Option<Migration> {
+    let sql = normalize(sql, ansi_quotes).unwrap_or_else(|_| String::from_utf8_lossy(sql));
+    Migration::of(&sql, Syntax::MySql)
 }
 
 /// Visits the tokens of a text in normal form, each with its position and the number of brackets

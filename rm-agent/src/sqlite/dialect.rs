@@ -13,6 +13,7 @@ use super::{
 };
 use crate::engine::transaction::{keywords::mentions, modes::Modes, ordinary::text::Verb};
 use crate::{
+    at::access::Migration,
     at::savepoint::SavepointCommand,
     context::Kind,
     engine::transaction::watch::Waiting,
@@ -192,6 +193,15 @@ impl Dialect for Sqlite {
         _: &'c Branch,
     ) -> BoxFuture<'c, Result<(), Error>> {
         Box::pin(pool.wait_for_all(connection, true))
+    }
+
+    fn before_migration<'c>(
+        connection: &'c mut AtConnection,
+        _: &'c Migration,
+        is_alone: bool,
+    ) -> BoxFuture<'c, Result<(), sqlx::Error>> {
+        let (pool, connection) = (&connection.pool, connection.pooled.get());
+        Box::pin(async move { Ok(pool.wait_for_all(connection, !is_alone).await?) })
     }
 
     fn wait_in_advance<'c>(

@@ -5,7 +5,7 @@
 //! procedure cannot, because each of its statements must commit by itself, so it only waits before.
 
 use accede_proxy_wire::mysql::{Error, Malformed, Response, answer, packet, status};
-use accede_rm_agent::proxied::mysql::{Ordinary, skips_locked};
+use accede_rm_agent::proxied::mysql::{Ordinary, migration, skips_locked};
 use bytes::{Bytes, BytesMut};
 
 use super::{Session, branch::lend, remnants::mentions, row_count::RowCount, statement::Request};
@@ -173,6 +173,19 @@ impl Session<'_> {
         };
         self.client.send([end]).await?;
         Ok(response)
+    }
+
+    /// Holds DDL back while its tables have undecided rows.
+    pub(super) async fn wait_if_migration(&mut self, request: &Request) -> Result<(), Failure> {
+        let Some(migration) = migration(&request.sql, self.ansi_quotes.unwrap_or_default()) else {
+            return Ok(());
+        };
+        if self.is_for_other_database(request).await? {
+            return Ok(());
+        }
+        let is_open = self.is_open().await?;
+        let waited = lend!(self, loan => loan.before_migration(&migration));
+        self.settle(waited, is_open).await
     }
 
     /// Whether the statement neither runs in the agent's database nor names it.

@@ -232,7 +232,11 @@ impl Session<'_> {
                 _ => {}
             }
         }
-        let response = if self.scope == Scope::Local && writes_rows && !self.lacks_agent().await? {
+        let may_wait = self.scope == Scope::Local && !self.lacks_agent().await?;
+        if may_wait && kinds.iter().any(|kind| matches!(kind, Kind::Other(_))) {
+            Box::pin(self.wait_if_migration(request)).await?;
+        }
+        let response = if may_wait && writes_rows {
             let known = Known::of_kinds(&kinds, &request.sql);
             Box::pin(self.ordinary(known, request)).await?
         } else {

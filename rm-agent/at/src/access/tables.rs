@@ -53,7 +53,7 @@ impl Text<'_> {
     }
 
     /// Whether a token is a filler, or part of a table's qualifier.
-    fn precedes_table(&self, index: usize) -> bool {
+    pub(super) fn precedes_table(&self, index: usize) -> bool {
         self.is(index, &FILLERS) || self.is_symbol(index, '.') || self.is_symbol(index + 1, '.')
     }
 
@@ -66,10 +66,12 @@ impl Text<'_> {
             || is_update
             || self.is(index, &["from"]) && level.is_statement && !follows(&["distinct"])
             || self.is(index, &["using"]) && !(level.has_join && self.is_symbol(index + 1, '('));
-        let ends_list = self.is(
-            index,
-            &["select", "with", "where", "set", "values", "returning"],
-        ) || self.is(index + 1, &["by"]) && !follows(&["for"])
+        // Elsewhere, WITH is part of the list, as in WITH ORDINALITY or a cast to a type WITH TIME ZONE.
+        let begins_query = self.is(index, &["with"]) && self.is_symbol(index.wrapping_sub(1), '(');
+        let ends_list = begins_query
+            || self.is(index, &["select", "where", "set", "values", "returning"])
+                && !follows(&["as"])
+            || self.is(index + 1, &["by"]) && !follows(&["for"])
             || self.is(index, &["for"]) && self.is(index + 1, &["update", "share", "no", "key"]);
         level.is_statement |= is_update || self.is(index, &["select", "delete"]);
         level.has_join |= is_join;

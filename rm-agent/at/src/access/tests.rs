@@ -142,3 +142,22 @@ fn unknown_statement_reads_everything() {
         assert!(of(sql).reads.is_everything(), "{sql}");
     }
 }
+
+#[test]
+fn tables_are_found_after_unusual_parts_of_a_list_and_by_their_truncated_names() {
+    let long = "é".repeat(40);
+    for (sql, table) in [
+        (
+            "SELECT 1 FROM unnest(ARRAY[1]) WITH ORDINALITY AS w (id, n), product p",
+            "product",
+        ),
+        (
+            "SELECT 1 FROM a JOIN b ON a.at::timestamp with time zone = b.at, product",
+            "product",
+        ),
+        ("SELECT 1 FROM a AS set, product", "product"),
+        (&format!("SELECT 1 FROM {long}"), &long[..62]),
+    ] {
+        assert!(of(sql).reads.read().any(|name| name == table), "{sql}");
+    }
+}

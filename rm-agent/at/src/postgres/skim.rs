@@ -106,10 +106,17 @@ pub fn has_word(text: &str, keywords: &[&str]) -> bool {
 /// Returns an identifier token as the catalog stores it: in lowercase unless it is quoted.
 pub(crate) fn identifier(text: &str, token: &Token) -> String {
     let name = &text[token.span.clone()];
-    match token.kind {
+    let mut name = match token.kind {
         TokenKind::QuotedIdentifier => name[1..name.len() - 1].replace("\"\"", "\""),
         _ => name.to_ascii_lowercase(),
-    }
+    };
+    name.truncate(truncated(&name).len());
+    name
+}
+
+/// The part of an identifier that the server keeps.
+pub(crate) fn truncated(name: &str) -> &str {
+    &name[..name.floor_char_boundary(63)]
 }
 
 /// For a statement that the parser refused, returns the functions that it may call. Returns `None`

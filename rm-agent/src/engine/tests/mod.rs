@@ -115,6 +115,7 @@ macro_rules! everywhere {
                 commit_in_a_text_waits_for_undecided_rows,
                 ordinary_transaction_survives_migrations,
                 migration_waits_for_an_open_write,
+                migration_waits_for_undecided_rows,
                 read_on_an_acquired_connection_streams,
             }
             compared { generated_ordinary_work_gets_the_answers_of_sqlx }

@@ -118,6 +118,33 @@ pub(super) async fn ordinary_write_may_change_any_number_of_rows<DB: TestDatabas
     assert_eq!(f.rows(sum).await, [(2 * 14_641 + 52).to_string()]);
 }
 
+pub(super) async fn migration_waits_for_undecided_rows<DB: TestDatabase>() {
+    const RENAME: &str = "ALTER TABLE stock RENAME TO former";
+    let f = impatient::<DB>(&format!("{STOCK} CREATE TABLE log (line INTEGER);")).await;
+    f.branch(xid(1), &[TAKE]).await.expect("commits");
+    for sql in [
+        RENAME,
+        "CREATE TABLE copy AS SELECT * FROM stock",
+        "ALTER TABLE stock ADD note INTEGER",
+    ] {
+        assert_waited(local(run(&f.pool, sql)).await, sql);
+        assert_waited(commit(&f.pool, &[sql]).await, sql);
+    }
+    if DB::ON != On::Sqlite {
+        let other = "ALTER TABLE log RENAME TO journal";
+        local(run(&f.pool, other)).await.expect(other);
+        assert_waited(
+            commit(&f.pool, &["ALTER TABLE journal ADD n INTEGER", RENAME]).await,
+            RENAME,
+        );
+    }
+    let index = "CREATE INDEX by_count ON stock (count)";
+    local(run(&f.pool, index)).await.expect(index);
+    f.roll_back(xid(1), 1).await.expect("nothing is in the way");
+    f.registrar.end(xid(1));
+    local(run(&f.pool, RENAME)).await.expect(RENAME);
+}
+
 pub(super) async fn ordinary_write_with_unknown_rows_waits_for_its_tables<DB: TestDatabase>() {
     let log = "CREATE TABLE log (line INTEGER);";
     let f = impatient::<DB>(&format!("{STOCK} {log}")).await;

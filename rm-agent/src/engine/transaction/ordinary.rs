@@ -7,6 +7,7 @@
 //! | has a plan, as it would in a branch | its rows, if an undo record has one of them |
 //! | has no plan, or writes more rows than are worth listing | the undecided writers of its tables |
 //! | commits its writes by itself | all undecided writers, before it runs |
+//! | is a [migration](crate::engine::migration) | the undecided writers of its tables |
 //!
 //! The methods that call each other return boxed futures. Otherwise their stack frames would add up to
 //! more than a thread has in a debug build.
@@ -22,7 +23,10 @@ use super::{
     statement::Statement, writes::Writes,
 };
 use crate::{
-    at::statement::Wait,
+    at::{
+        access::{Migration, Reach, Syntax},
+        statement::Wait,
+    },
     context::Kind,
     engine::{
         dialect::{Dialect, Step, Steps},
@@ -54,6 +58,13 @@ pub(crate) fn holds_tracking_failure(error: &sqlx::Error) -> bool {
 
 pub(crate) fn replay<'c, DB: Dialect>(steps: Vec<Step<DB>>) -> Steps<'c, DB> {
     stream::iter(steps.into_iter().map(Ok)).boxed()
+}
+
+fn migration_in<DB: Dialect>(statement: &Statement<DB>) -> Option<Migration> {
+    Migration::of(
+        statement.sql.as_str(),
+        DB::SYNTAX.unwrap_or(Syntax::Postgres),
+    )
 }
 
 /// The output of a statement that has affected no rows.
@@ -115,6 +126,13 @@ impl<DB: Dialect> AtConnection<DB> {
                 Verb::Rows | Verb::Script => DB::wait_in_advance(self, &statement).await?,
                 _ if DB::needs_transaction(&self.pool, &statement) => {
                     return self.run_with_retries(&statement).await.map(replay::<DB>);
+                }
+                Verb::Definition if let Some(migration) = migration_in(&statement) => {
+                    // Only a transaction lets it check again while it has its locks.
+                    if migration.reach > Reach::Extends && DB::SYNTAX == Some(Syntax::Postgres) {
+                        return self.run_with_retries(&statement).await.map(replay::<DB>);
+                    }
+                    DB::before_migration(self, &migration, true).await?;
                 }
                 _ => {}
             }
@@ -261,6 +279,10 @@ impl<DB: Dialect> AtConnection<DB> {
         Box::pin(async move {
             self.begin_if_idle().await?;
             self.usable()?;
+            if let Some(migration) = migration_in(&statement).filter(|_| verb == Verb::Definition) {
+                let waited = DB::before_migration(self, &migration, false).await;
+                waited.map_err(|error| self.fail_with(error))?;
+            }
             let prepared = DB::before_command(self, &statement, verb).await;
             prepared.map_err(|error| self.fail_with(error))?;
             // Other transactions must not find uncommitted definitions in the pool's cache.

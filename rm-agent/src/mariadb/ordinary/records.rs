@@ -40,6 +40,7 @@ pub(in crate::mariadb) type Listing = Arc<crowd::Listing<OpenRecord>>;
 /// An undo record that was open when it was listed.
 #[derive(Debug)]
 pub(in crate::mariadb) struct OpenRecord {
+    pub(super) xid: i64,
     tables: Vec<(UndoTable, OnceCell<Marks>)>,
     /// The hashes of the branch's row locks, if they were stored.
     row_keys: Option<HashSet<i64>>,
@@ -196,6 +197,7 @@ impl AtPool {
                     self.open_records().note_write(&table.name);
                 }
                 let record = OpenRecord {
+                    xid: row.try_get(0)?,
                     tables: tables
                         .into_iter()
                         .map(|undo| (undo, OnceCell::new()))
@@ -205,7 +207,7 @@ impl AtPool {
                         .map(|keys| undone::hashes(keys).collect()),
                     is_settled: AtomicBool::new(false),
                 };
-                listing.insert((row.try_get(0)?, row.try_get(1)?), Arc::new(record));
+                listing.insert((record.xid, row.try_get(1)?), Arc::new(record));
             }
         }
         Ok(Arc::new(listing))

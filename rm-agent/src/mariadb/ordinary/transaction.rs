@@ -28,7 +28,7 @@ use crate::{
 /// The savepoint to which a write returns if the agent could not find its rows.
 const SAVEPOINT: &str = "accede_statement";
 
-fn work(sql: &str) -> Work<'_> {
+pub(super) fn work(sql: &str) -> Work<'_> {
     Work {
         xid: None,
         sql,

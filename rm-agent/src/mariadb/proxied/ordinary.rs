@@ -2,6 +2,7 @@
 
 use super::{Loan, Ordinary, Work, parameter};
 use crate::{
+    at::access::Migration,
     engine::transaction::retry::Retry,
     mariadb::{Statement, ordinary::statement::deadline, session},
 };
@@ -59,6 +60,14 @@ impl Loan {
                 waited => return waited,
             }
         }
+    }
+
+    /// Waits for the undecided writers of a migration's tables.
+    ///
+    /// # Errors
+    /// If the wait fails.
+    pub async fn before_migration(&self, migration: &Migration) -> Result<(), sqlx::Error> {
+        self.pool.before_migration(migration).await
     }
 
     /// Narrows the statement down to its rows. Returns whether it has used the session for that.

@@ -25,6 +25,8 @@ pub(in crate::postgres) const SQL: &str = concat!(
     "\n",
     include_str!("local.sql"),
     "\n",
+    include_str!("truncate.sql"),
+    "\n",
     include_str!("view.sql"),
 );
 

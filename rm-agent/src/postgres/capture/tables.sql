@@ -10,7 +10,7 @@ SELECT t.oid AS id, t.tgrelid AS table_id, t.tgname AS name, t.tgenabled = 'A' A
 FROM pg_catalog.pg_trigger t
 WHERE t.tgqual IS NOT NULL AND CASE
   WHEN t.tgname IN ('accede_capture_insert', 'accede_capture_update', 'accede_capture_delete', 'accede_capture_kept',
-    'accede_capture_wide')
+    'accede_capture_wide', 'accede_capture_truncate')
     THEN t.tgfoid = 'pg_catalog.suppress_redundant_updates_trigger'::regproc
   WHEN t.tgname = 'zz_accede_capture_attempt' THEN t.tgfoid::regprocedure::text LIKE '%accede\_capture_record()' END;
 GRANT SELECT ON accede_capture.triggers TO PUBLIC;
@@ -112,12 +112,20 @@ BEGIN
       AS 'BEGIN RETURN accede_capture.is_unnoted($3) IS NOT TRUE AND accede_capture.record($1, $2, $3); END';
       CREATE OR REPLACE FUNCTION %1$s(regclass) RETURNS boolean LANGUAGE plpgsql
       AS 'BEGIN RETURN accede_capture.record($1); END';
+      CREATE OR REPLACE FUNCTION %1$s(regclass, interval) RETURNS boolean LANGUAGE plpgsql
+      AS 'BEGIN IF to_regnamespace(''accede_capture'') IS NULL THEN RETURN false; END IF;
+            RETURN accede_capture.record($1, $2); END';
       CREATE OR REPLACE FUNCTION %1$s() RETURNS trigger LANGUAGE plpgsql AS %2$L;
-      GRANT EXECUTE ON FUNCTION %1$s(regclass, bytea, bytea), %1$s(tid, tid, regclass), %1$s(regclass), %1$s()
-      TO PUBLIC $sql$,
+      GRANT EXECUTE ON FUNCTION %1$s(regclass, bytea, bytea), %1$s(tid, tid, regclass), %1$s(regclass),
+        %1$s(regclass, interval), %1$s() TO PUBLIC $sql$,
       recorder, (SELECT prosrc FROM pg_catalog.pg_proc WHERE oid = 'accede_capture.record()'::regprocedure));
     PERFORM accede_capture.pin_formats();
   END IF;
+  PERFORM accede_capture.claim(name, 'accede_capture_truncate');
+  EXECUTE format($sql$
+    CREATE OR REPLACE TRIGGER accede_capture_truncate BEFORE TRUNCATE ON %1$s
+    WHEN (%2$s(%1$L::regclass, interval '10 s')) EXECUTE FUNCTION suppress_redundant_updates_trigger() $sql$,
+    name, recorder);
   IF has_toast THEN
     PERFORM accede_capture.claim(name, 'accede_capture_wide');
     EXECUTE format($sql$

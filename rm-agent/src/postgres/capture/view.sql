@@ -9,9 +9,8 @@ SELECT c.oid::regclass AS name, s.state, CASE
     SELECT FROM accede_capture.triggers t WHERE t.table_id = c.oid AND t.name = 'accede_capture_kept') THEN 'mark'
   -- It has an earlier capture, or has since got a TOAST table.
   WHEN s.state = 'captured' AND NOT EXISTS (
-    SELECT FROM accede_capture.triggers t WHERE t.table_id = c.oid AND CASE c.reltoastrelid
-      WHEN 0 THEN t.name = 'accede_capture_delete' AND pg_get_triggerdef(t.id) LIKE '%accede.shortcut%'
-      ELSE t.name = 'accede_capture_wide' END) THEN 'install'
+    SELECT FROM accede_capture.triggers t WHERE t.table_id = c.oid
+      AND t.name = CASE c.reltoastrelid WHEN 0 THEN 'accede_capture_truncate' ELSE 'accede_capture_wide' END) THEN 'install'
   -- Its triggers call a function in another schema, so a dump of its own could not be restored.
   WHEN s.state = 'captured' AND accede_capture.recorder(c.oid) <> 'accede_capture.record' AND EXISTS (
     SELECT FROM accede_capture.triggers t

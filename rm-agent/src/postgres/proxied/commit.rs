@@ -84,6 +84,7 @@ impl<'a> Local<'a> {
         {
             return self.commit_as_forecast(connection, xid, &forecast).await;
         }
+        self.confirm_migration(connection).await?;
         let mut inspect = vec![self.collect(true)];
         if !has_changes {
             // A transaction without a reported change has usually only read, and commits in this

@@ -16,7 +16,11 @@ use crate::{
     engine::{pool::connection::Poolable as _, transaction::lock_check::LockCheck},
     error::Error,
     postgres::{
-        capture::{BULK, notes, report::Report},
+        capture::{
+            BULK, notes,
+            report::{Report, unknown_format},
+        },
+        migration::Migrating,
         undecided::{self, Concern, Unknown},
         undone,
     },
@@ -73,6 +77,22 @@ impl Local<'_> {
         }
         let committed = connection.ask(&[request("COMMIT")]).await;
         committed.map(drop).map_err(committing)
+    }
+
+    pub(super) async fn confirm_migration(
+        &mut self,
+        connection: &mut impl Connection,
+    ) -> Result<(), Error> {
+        let Some(migrating) = self.open.migrating.take().filter(Migrating::needs_check) else {
+            return Ok(());
+        };
+        let rows = connection
+            .ask(&[request("SELECT pg_catalog.pg_backend_pid()")])
+            .await;
+        let backend = rows.map_err(committing)?.concat().concat().parse();
+        let backend = backend.map_err(|_| unknown_format())?;
+        let confirmed = (self.proxied.pool).confirm_migration(&self.branch, &migrating, backend);
+        unless_canceled(&mut self.canceled, Box::pin(confirmed)).await
     }
 
     fn note_collisions(&self, locks: &RowLocks) {

@@ -9,22 +9,25 @@ use parking_lot::Mutex;
 use super::{Local, Proxied, collisions::fingerprint};
 use crate::{
     at::{
-        access::{Access, Locking, Names, Syntax},
+        access::{Access, Locking, Migration, Names, Syntax},
         lock_key::hash,
         named::keys::{Keys, Parameter},
         postgres::timeouts::{Timeouts, is_local_setting},
         table::Table,
     },
     clock,
+    context::Kind,
     engine::{
         reads::{
             Basis, Snapshot,
             sources::{Locks, Source, Sources},
         },
         transaction::turns::{LocalTurns, Savepoint, Upcoming},
+        xa::Ending,
     },
     error::Error,
     limits,
+    postgres::{Branch, migration::Migrating},
 };
 
 /// A statement that a client is about to run.
@@ -74,6 +77,9 @@ pub(super) struct Open {
     pub(super) unnamed: Option<(u64, String)>,
     /// The text and the values of a statement that waits for the definition of its table.
     deferred: Option<(String, Option<Vec<u8>>)>,
+    /// A migration that has yet to wait.
+    due: Option<Migration>,
+    pub(super) migrating: Option<Migrating>,
 }
 
 /// A statement that has returned rows which it locked.
@@ -131,6 +137,10 @@ impl Tracker {
             open.basis.shared_sources = 0;
         }
         open.session_timeouts = *self.timeouts.lock();
+        // Other statements are not even read again.
+        let may_be_ddl = sent.xid.is_none() && access.reads.is_everything();
+        let sql = sent.sql.filter(|_| may_be_ddl);
+        open.due = sql.and_then(|sql| Migration::of(sql, Syntax::Postgres));
         let name = access.table.as_ref();
         let name = name.filter(|_| proxied.pool.wants_keys(sent.xid, &access));
         match name.map_or(Some(None), |name| proxied.tables.get(name)) {
@@ -148,10 +158,22 @@ impl Tracker {
     /// # Errors
     /// If its global transaction has ended, or is the victim of a deadlock.
     pub async fn wait(&self, proxied: &Proxied) -> Result<(), Error> {
-        let (xid, deferred) = {
+        let (xid, deferred, due, earlier) = {
             let mut open = self.open.lock();
-            (open.xid, open.deferred.take())
+            (
+                open.xid,
+                open.deferred.take(),
+                open.due.take(),
+                open.migrating.clone(),
+            )
         };
+        if let Some(migration) = due {
+            let (pool, kind) = (&proxied.pool, Kind::Checked(None));
+            let mut branch = Branch::new(kind, pool, Ending::Recorded).expect("it is not plain");
+            branch.turns.timeouts.inherit(*self.timeouts.lock());
+            let migrating = pool.before_migration(&branch, &migration, earlier).await?;
+            self.open.lock().migrating = Some(migrating);
+        }
         if let Some((sql, values)) = &deferred {
             let (sql, values) = (Some(sql.as_str()), values.as_deref());
             let sent = Sent { xid, sql, values };
@@ -164,6 +186,12 @@ impl Tracker {
         }
         let turns = std::mem::take(&mut self.open.lock().turns);
         Ok(Waiting(self, turns).1.wait().await?)
+    }
+
+    /// Whether the transaction has run a migration that its commit must check.
+    pub fn is_migrating(&self) -> bool {
+        let open = self.open.lock();
+        open.migrating.as_ref().is_some_and(Migrating::needs_check)
     }
 
     /// Notes the id of the server's process.
@@ -246,6 +274,7 @@ impl Open {
         let undo = pool.last_undo(access).zip(self.renewed_at);
         let start = match self.turns.request(pool, &upcoming) {
             true => Start::AfterWait,
+            false if self.due.is_some() => Start::AfterWait,
             false if undo.is_some_and(|(undone, renewed)| undone >= renewed) => {
                 Start::AfterSnapshot
             }

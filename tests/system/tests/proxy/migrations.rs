@@ -2,6 +2,8 @@
 //! Either the write is refused up front, or the rollback restores the rows exactly, or it gets
 //! stuck.
 
+use std::time::Duration;
+
 use accede_proto::Xid;
 use accede_test_servers::until;
 use anyhow::{Context as _, Result, ensure};
@@ -160,4 +162,103 @@ async fn undo_of_an_already_deleted_insert_logs_a_warning_with_the_xid() -> Resu
         Ok(())
     })
     .await
+}
+
+const DELETE: &str = "DELETE FROM account WHERE id = 2";
+
+/// Long enough for a statement that does not wait.
+const MOMENT: Duration = Duration::from_millis(300);
+
+#[tokio::test]
+async fn migration_waits_for_the_rollback_of_its_table() -> Result<()> {
+    let (f, proxy) = start(ACCOUNT).await?;
+    let mut tool = proxy.marked_client().await?;
+    for (sql, table, rows) in [
+        ("CREATE TABLE copy AS SELECT * FROM account", "copy", 2),
+        (
+            "ALTER TABLE account ALTER balance TYPE numeric",
+            "account",
+            2,
+        ),
+        ("ALTER TABLE account ADD note text DEFAULT ''", "account", 2),
+        ("TRUNCATE account", "account", 0),
+    ] {
+        let xid = branch(&f, &proxy, DELETE).await?;
+        tool.ok(&["ALTER TABLE stock ADD a int", "ALTER TABLE stock DROP a"])
+            .await?;
+        tool.ok(&[
+            "CREATE INDEX CONCURRENTLY ON account (balance)",
+            "GRANT SELECT ON account TO PUBLIC",
+        ])
+        .await?;
+        tool.query(sql).send().await?;
+        assert!(tool.is_silent_for(MOMENT).await, "{sql}");
+        f.roll_back(xid).await?;
+        assert!(
+            !tool.answer().await?.contains("error"),
+            "{sql}: {}",
+            tool.error
+        );
+        assert_eq!(
+            f.number(&format!("SELECT count(*) FROM {table}")).await?,
+            rows,
+            "{sql}"
+        );
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn commit_of_a_migration_waits_for_later_writers_and_gives_way_to_their_undo() -> Result<()> {
+    let (f, proxy) = start(&format!(
+        "{ACCOUNT}; CREATE VIEW rich AS SELECT * FROM account"
+    ))
+    .await?;
+    let mut tool = proxy.marked_client().await?;
+    for sql in [
+        "ALTER TABLE account RENAME TO former",
+        "DO $$ BEGIN DROP TABLE account CASCADE; END $$",
+        "CREATE TABLE copy AS SELECT * FROM rich",
+    ] {
+        // Only the first migration of a transaction waits in advance.
+        tool.ok(&[
+            "BEGIN",
+            "ALTER TABLE stock ADD a int",
+            "INSERT INTO visits VALUES ('')",
+        ])
+        .await?;
+        let xid = branch(&f, &proxy, DELETE).await?;
+        tool.ok(&[sql]).await?;
+        tool.query("COMMIT").send().await?;
+        assert!(tool.is_silent_for(MOMENT).await, "{sql}");
+        f.roll_back(xid).await?;
+        assert_eq!(tool.answer().await?, "error 40001, idle", "{sql}");
+        assert_eq!(f.number("SELECT count(*) FROM account").await?, 2);
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn direct_truncate_passes_after_a_commit_and_fails_beside_a_rollback() -> Result<()> {
+    let (f, proxy) = start(ACCOUNT).await?;
+    let mut direct = f.client().await?;
+    let xid = branch(&f, &proxy, DELETE).await?;
+    let repeatable = "SET TRANSACTION ISOLATION LEVEL REPEATABLE READ; TRUNCATE account";
+    assert_eq!(direct.run(repeatable).await?, "SET, error 40001, idle");
+    direct.query("TRUNCATE account").send().await?;
+    f.session("wait_event = 'PgSleep'").await?;
+    f.roll_back(xid).await?;
+    assert_eq!(direct.answer().await?, "error 40001, idle");
+    assert!(direct.error.contains("public.account"), "{}", direct.error);
+
+    let xid = branch(&f, &proxy, DELETE).await?;
+    direct.ok(&["TRUNCATE stock"]).await?;
+    direct.query("TRUNCATE account").send().await?;
+    f.session("wait_event = 'PgSleep'").await?;
+    f.commit(xid).await?;
+    assert_eq!(direct.answer().await?, "TRUNCATE TABLE, idle");
+    direct.ok(&[repeatable]).await?;
+
+    branch(&f, &proxy, INSERT).await?;
+    direct.ok(&["TRUNCATE account, undo_log"]).await
 }

@@ -321,3 +321,25 @@ async fn search_in_a_crowd_of_other_tables_waits_only_for_its_own() -> Result<()
     assert_eq!(client.value(next).await?, "1");
     client.ok(&[PRICE]).await
 }
+
+#[tokio::test]
+async fn migration_waits_for_the_undecided_rows_of_its_table() -> Result<()> {
+    const SWAP: &str = "RENAME TABLE stock TO former, successor TO stock";
+    let f = Fixture::new(&["--lock-wait", "1s"]).await?;
+    let (xid, mut tool) = (f.undecided().await?, f.client_in("local").await?);
+    tool.ok(&[
+        "CREATE TABLE successor LIKE stock",
+        "CREATE VIEW shelf AS SELECT * FROM stock",
+        "ALTER TABLE stock ADD INDEX (count)",
+        "ALTER TABLE item ADD stock int",
+    ])
+    .await?;
+    for sql in [SWAP, "CREATE TABLE copy SELECT * FROM shelf"] {
+        let message = tool.fails(sql, 1213).await?;
+        assert!(message.contains(&xid.to_string()), "{message}");
+    }
+    f.roll_back(xid).await?;
+    tool.ok(&[SWAP]).await?;
+    assert_eq!(tool.value("SELECT MIN(count) FROM former").await?, "100");
+    Ok(())
+}
