@@ -39,25 +39,37 @@ impl Migrating {
     }
 }
 
+/// Has a row for each session that has waited a while for a lock of the session `backend`.
+fn blocked_sessions(backend: i32) -> String {
+    format!(
+        "SELECT FROM pg_catalog.pg_locks WHERE NOT granted \
+         AND waitstart < pg_catalog.clock_timestamp() - interval '{} ms' \
+         AND {backend} = ANY (pg_catalog.pg_blocking_pids(pid))",
+        limits::UNDO_GRACE.as_millis()
+    )
+}
+
 impl AtPool {
     /// Precedes a migration. One that follows an `earlier` one in its transaction does not wait here,
-    /// because it may hold the locks that the writers need.
+    /// because it holds the locks that the writers need. `backend` is the session, if that may have
+    /// other locks.
     pub(super) async fn before_migration(
         &self,
         branch: &Branch,
         Migration { reach, names }: &Migration,
         earlier: Option<Migrating>,
+        backend: Option<i32>,
     ) -> Result<Migrating, Error> {
         if let Some(earlier) = earlier {
             let reach = earlier.reach.max(*reach);
             return Ok(Migrating { reach, ..earlier });
         }
-        let names = Vec::from_iter(names.iter().map(|name| literal(name))).join(", ");
-        let named = format!("c.relname = ANY (ARRAY[{names}]::name[])");
-        let tables = self.migrated_tables(&named, "true").await?;
-        if !tables.is_empty() {
-            let run = |condition| self.awaited(condition, None);
-            undecided::wait(branch, Unknown::Migrated(&tables), run).await?;
+        // A test fixture that empties or drops `undo_log` too leaves nothing to undo.
+        if names.iter().all(|name| name != "undo_log") {
+            let names = Vec::from_iter(names.iter().map(|name| literal(name))).join(", ");
+            let named = format!("c.relname = ANY (ARRAY[{names}]::name[])");
+            let tables = self.migrated_tables(&named, "true").await?;
+            self.wait_for_migrated(branch, &tables, backend).await?;
         }
         let rows = self.read_undo_log(undone::SNAPSHOT.to_owned()).await?;
         Ok(Migrating {
@@ -82,31 +94,39 @@ impl AtPool {
              AND ({copies} OR l.mode IN ('AccessExclusiveLock', 'ShareRowExclusiveLock')))"
         );
         let tables = self.migrated_tables(&locked, &own).await?;
-        if tables.is_empty() {
-            return Ok(());
-        }
-        // An awaited transaction may need one of the tables again, and everybody else queues up too.
-        let blocked = format!(
-            "SELECT FROM pg_catalog.pg_locks WHERE NOT granted \
-             AND waitstart < pg_catalog.clock_timestamp() - interval '{} ms' \
-             AND {backend} = ANY (pg_catalog.pg_blocking_pids(pid))",
-            limits::UNDO_GRACE.as_millis()
-        );
-        let run = |condition| async {
-            let writers = self.awaited(condition, Some(backend)).await?;
-            if let Some(first) = writers.first()
-                && !self.read_undo_log(blocked.clone()).await?.is_empty()
-            {
-                return Err(undecided_in_table(*first));
-            }
-            Ok(writers)
-        };
-        undecided::wait(branch, Unknown::Migrated(&tables), run).await?;
+        self.wait_for_migrated(branch, &tables, Some(backend))
+            .await?;
         // A copy does not keep an undo from restoring the rows that it has read.
         let mut basis = Basis::default();
         (basis.snapshot, basis.keys) = (migrating.since.clone().filter(|_| copies), tables);
         let checked = undone::check_basis(self, &basis).await;
         checked.map_err(|error| undone::explain(error, &basis))
+    }
+
+    /// Waits for the undecided writers of these tables, but gives way if others queue up behind the locks
+    /// of the session `backend`. An awaited transaction may be among them.
+    async fn wait_for_migrated(
+        &self,
+        branch: &Branch,
+        tables: &[i64],
+        backend: Option<i32>,
+    ) -> Result<(), Error> {
+        if tables.is_empty() {
+            return Ok(());
+        }
+        let run = |condition| async move {
+            let writers = self.awaited(condition, backend).await?;
+            if let Some((first, backend)) = writers.first().zip(backend)
+                && !self
+                    .read_undo_log(blocked_sessions(backend))
+                    .await?
+                    .is_empty()
+            {
+                return Err(undecided_in_table(*first));
+            }
+            Ok(writers)
+        };
+        undecided::wait(branch, Unknown::Migrated(tables), run).await
     }
 
     /// The hashes by which undo records list the tables `c` that meet `condition`. There are none if a

@@ -13,7 +13,7 @@ use super::{
 };
 use crate::{
     at::{
-        access::{Migration, Syntax},
+        access::{Migration, Reach, Syntax},
         postgres::{skim::has_word, timeouts::is_local_setting},
     },
     engine::{
@@ -250,7 +250,20 @@ impl AtConnection {
     pub(super) async fn note_migration(&mut self, migration: &Migration) -> Result<(), Error> {
         let branch = self.branch.as_mut().expect("only called for a branch");
         let earlier = branch.own.migrating.take();
-        let migrating = self.pool.before_migration(branch, migration, earlier);
+        let mut backend = None;
+        // The query could take the snapshot from which a copy then reads.
+        if earlier.is_none() && migration.reach != Reach::Copies {
+            let row =
+                sqlx::raw_sql("SELECT pg_catalog.pg_backend_pid()").fetch_one(self.pooled.get());
+            backend = row
+                .await
+                .map_err(Error::database(undecided::LOOKING))?
+                .try_get(0)
+                .ok();
+        }
+        let migrating = self
+            .pool
+            .before_migration(branch, migration, earlier, backend);
         let migrating = Box::pin(migrating).await?;
         if migrating.needs_check() {
             branch.changes.mark_incomplete();

@@ -115,9 +115,10 @@ pub(super) struct WrittenKeys {
     keys: Vec<String>,
 }
 
-/// The bytes with which each key of a table begins: the number of columns, and the type of the first.
-/// Its length is left out too. The database takes time for each byte of a long list.
-const KEY_HEADER: usize = 12;
+/// How many bytes of each key are left out, because the database takes time for each byte of a long list.
+/// They have the number of columns, the type of the first, and all but the last byte of its length, which
+/// keeps a key from being empty.
+const KEY_HEADER: usize = 11;
 
 impl WrittenKeys {
     fn of(undo: UndoTable) -> Self {

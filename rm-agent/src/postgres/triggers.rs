@@ -109,34 +109,22 @@ impl Trigger {
     pub(super) fn may_assign(&self, column: &str) -> bool {
         let is_argument = || self.definition.contains(&format!("'{column}'"));
         let in_body = || Words::of(&self.source).is_none_or(|body| body.may_assign(column));
-        self.precedes_update() && (is_argument() || in_body())
-    }
-
-    fn precedes_update(&self) -> bool {
-        self.events & (BEFORE_ROW | UPDATE) == BEFORE_ROW | UPDATE
-    }
-
-    /// The expressions that follow RETURN in its function, in lowercase.
-    fn returned(&self) -> Vec<String> {
-        let source = self.source.to_lowercase();
-        let value = |rest: &str| rest.split(';').next().unwrap_or_default().trim().to_owned();
-        source.split("return").skip(1).map(value).collect()
-    }
-
-    /// Whether the trigger may keep a row from being updated.
-    pub(super) fn may_suppress_update(&self) -> bool {
-        let returned = self.returned();
-        self.precedes_update() && (returned.is_empty() || returned.iter().any(|it| it != "new"))
+        self.events & (BEFORE_ROW | UPDATE) == BEFORE_ROW | UPDATE && (is_argument() || in_body())
     }
 
     /// Like [`may_assign`](Self::may_assign), but it also considers that the function may be in
     /// another language, or return another row than `NEW`.
     pub(super) fn may_change(&self, column: &str) -> bool {
-        let is_own_row = |value: &String| ["new", "old", "null"].contains(&value.as_str());
-        let is_unclear = !self.returned().iter().all(is_own_row)
+        let source = self.source.to_lowercase();
+        let returns_other = source.split("return").skip(1).any(|rest| {
+            let value = rest.split(';').next().unwrap_or_default();
+            !["new", "old", "null"].contains(&value.trim())
+        });
+        let is_unclear = returns_other
             || self.writes != Writes::Nothing
-            || self.source.to_lowercase().contains(&column.to_lowercase());
-        self.may_assign(column) || self.precedes_update() && is_unclear
+            || source.contains(&column.to_lowercase());
+        self.may_assign(column)
+            || self.events & (BEFORE_ROW | UPDATE) == BEFORE_ROW | UPDATE && is_unclear
     }
 
     /// The columns that the trigger sets to the current time or a new version number on every

@@ -201,7 +201,13 @@ impl Dialect for Sqlite {
         is_alone: bool,
     ) -> BoxFuture<'c, Result<(), sqlx::Error>> {
         let (pool, connection) = (&connection.pool, connection.pooled.get());
-        Box::pin(async move { Ok(pool.wait_for_all(connection, !is_alone).await?) })
+        Box::pin(async move {
+            // In a transaction, all DDL waits.
+            if is_alone {
+                pool.wait_for_all(connection, false).await?;
+            }
+            Ok(())
+        })
     }
 
     fn wait_in_advance<'c>(

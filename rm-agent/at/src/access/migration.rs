@@ -91,6 +91,9 @@ impl Text<'_> {
             || is("drop") && (is_of_table || drops_more)
         {
             Some((Reach::Changes, object..end))
+        } else if is("alter") && is_of_table && self.is(object - 1, &["ignore"]) {
+            // Even a new index then deletes rows.
+            Some((Reach::Changes, object..end))
         } else if is("alter") && is_of_table {
             self.alteration(object + 1..end)
         } else if is("create") && is_of_table {
@@ -132,10 +135,13 @@ impl Text<'_> {
             "primary",
         ];
         const INDEXES: &[&str] = &["fulltext", "index", "key", "keys", "spatial", "unique"];
-        const NO_ROWS: &[&str] = &["algorithm", "comment", "disable", "enable", "lock", "owner"];
         let (first, is_mysql) = (action.start, self.syntax == Syntax::MySql);
         let has = |words: &[&str]| self.first(action.clone(), words).is_some();
-        if self.is(first, NO_ROWS) || is_mysql && self.is(first + 1, INDEXES) {
+        // MySQL's table options need no commas between them.
+        let is_note =
+            self.is(first, &["algorithm", "comment", "lock", "owner"]) && action.len() <= 3;
+        let is_switch = self.is(first, &["disable", "enable"]) && has(&["trigger"]);
+        if is_note || is_switch || is_mysql && self.is(first + 1, INDEXES) {
             return None;
         }
         let adds_column = self.is(first, &["add"])
@@ -199,6 +205,12 @@ mod tests {
             (Postgres, "CREATE TABLE a AS TABLE job", Copies),
             (MySql, "RENAME TABLE `job` TO a, b TO `job`", Changes),
             (MySql, "CREATE OR REPLACE TABLE job (id int)", Changes),
+            (MySql, "ALTER IGNORE TABLE job ADD UNIQUE (a)", Changes),
+            (
+                MySql,
+                "ALTER TABLE job COMMENT = '' ENGINE = MyISAM",
+                Changes,
+            ),
             (MySql, "CREATE TABLE a SELECT * FROM job", Copies),
             (
                 MySql,

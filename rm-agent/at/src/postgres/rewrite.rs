@@ -138,6 +138,9 @@ pub fn rewrite(sql: &str, statement: &WriteStatement, table: &Table) -> Rewritte
 /// evaluating the condition of DO UPDATE, and reads it back in RETURNING.
 const CAPTURED: &str = "'accede.before'";
 
+/// Likewise, the setting for the key of that row.
+const MET: &str = "'accede.met'";
+
 /// Rewrites an upsert, whose RETURNING shows only the new row. The condition of DO UPDATE sees the
 /// old row, locked and in the version that is about to be updated, so it saves the image in a
 /// setting, and RETURNING reads it for the same row. The statement's timestamp is prefixed to tell
@@ -146,15 +149,23 @@ fn rewrite_upsert(sql: &str, statement: &WriteStatement, table: &Table) -> Rewri
     let reference = &statement.reference;
     let before = image(table, reference);
     let mut text = sql[statement.body.clone()].to_owned();
-    let capture = format!(
+    let mut capture = format!(
         "pg_catalog.set_config({CAPTURED}, pg_catalog.concat(pg_catalog.statement_timestamp(), \
          '=', pg_catalog.encode(pg_catalog.record_send({before}), 'hex')), true) IS NOT NULL"
     );
-    // A new row is recorded whole.
-    let is_updated = format!(
-        "pg_catalog.starts_with(pg_catalog.current_setting({CAPTURED}, true), \
-         pg_catalog.concat(pg_catalog.statement_timestamp(), '='))"
+    // A new row is recorded whole. Only the key tells it from one whose update a trigger has suppressed.
+    let key = Vec::from_iter(key_of(table).map(|column| format!("{reference}.{column}")));
+    let row = format!(
+        "pg_catalog.concat(pg_catalog.statement_timestamp(), ROW({}))",
+        key.join(", ")
     );
+    let is_updated = format!("pg_catalog.current_setting({MET}, true) = {row}");
+    if !table.left_out.is_empty() {
+        let _ = write!(
+            capture,
+            " AND pg_catalog.set_config({MET}, {row}, true) IS NOT NULL"
+        );
+    }
     let after = image_if(
         table,
         reference,

@@ -131,11 +131,7 @@ impl AtPool {
             let list = format!(
                 "SELECT xid, branch_id FROM undo_log WHERE log_status = {UNDOABLE} AND undone_by IS NULL"
             );
-            let listed = match self.undos().query(&list).await {
-                // A migration tool has emptied the database.
-                Err(error) if error_number(&error) == Some(codes::NO_SUCH_TABLE) => Vec::new(),
-                listed => listed?,
-            };
+            let listed = self.query_records(&list).await?;
             let id = |row: &MySqlRow| Ok((row.try_get(0)?, row.try_get(1)?));
             let ids = listed.iter().map(id).collect::<Result<_, sqlx::Error>>()?;
             let listing = self.read_records(ids, known.unwrap_or_default()).await?;
@@ -174,6 +170,14 @@ impl AtPool {
         }
     }
 
+    async fn query_records(&self, sql: &str) -> Result<Vec<MySqlRow>, sqlx::Error> {
+        match self.undos().query(sql).await {
+            // A migration tool has emptied the database.
+            Err(error) if error_number(&error) == Some(codes::NO_SUCH_TABLE) => Ok(Vec::new()),
+            rows => rows,
+        }
+    }
+
     /// Those of these records that are `known` or open.
     async fn read_records(
         &self,
@@ -188,7 +192,7 @@ impl AtPool {
                  WHERE log_status = {UNDOABLE} AND ({})",
                 Vec::from_iter(new.iter().map(key)).join(" OR ")
             );
-            for row in self.undos().query(&fetch).await? {
+            for row in self.query_records(&fetch).await? {
                 // The rollback of a damaged record is stuck whatever happens to its rows.
                 let tables = UndoRecord::decode(row.try_get(2)?)
                     .unwrap_or_default()

@@ -94,8 +94,7 @@ BEGIN
   END LOOP;
 END $$;
 
--- Agents accept a table only if exactly three triggers whose names start with accede_capture_
--- are ENABLE ALWAYS.
+-- Agents accept a table only if its triggers for INSERT, UPDATE and DELETE are ENABLE ALWAYS.
 CREATE OR REPLACE FUNCTION accede_capture.install(name regclass) RETURNS void LANGUAGE plpgsql AS $$
 DECLARE
   recorder text := accede_capture.recorder(name);
@@ -124,8 +123,8 @@ BEGIN
   PERFORM accede_capture.claim(name, 'accede_capture_truncate');
   EXECUTE format($sql$
     CREATE OR REPLACE TRIGGER accede_capture_truncate BEFORE TRUNCATE ON %1$s
-    WHEN (%2$s(%1$L::regclass, interval '10 s')) EXECUTE FUNCTION suppress_redundant_updates_trigger() $sql$,
-    name, recorder);
+    WHEN (%2$s(%1$L::regclass, interval '10 s')) EXECUTE FUNCTION suppress_redundant_updates_trigger();
+    ALTER TABLE %1$s ENABLE ALWAYS TRIGGER accede_capture_truncate $sql$, name, recorder);
   IF has_toast THEN
     PERFORM accede_capture.claim(name, 'accede_capture_wide');
     EXECUTE format($sql$

@@ -100,13 +100,7 @@ impl Planning<'_> {
         let needs_more_privileges = !info.may_read || info.row_security && is_blind;
         let reads = write.from.is_some() || has_word(sql, &["select"]);
         let mut imaged = Arc::clone(table);
-        // After a suppressed update, an upsert could take the next new row for a conflicting one.
-        let may_mix_up = write.updates_on_conflict
-            && operation
-                .fires(&info)
-                .iter()
-                .any(|it| it.may_suppress_update());
-        if !write.assigned.is_empty() && !may_mix_up {
+        if !write.assigned.is_empty() {
             imaged = table.leaving_out(self.untouched(&info, &operation).into_iter());
         }
         let for_keys = (write.assigned.is_empty() && !info.large.is_empty()).then(|| {

@@ -158,20 +158,24 @@ impl Tracker {
     /// # Errors
     /// If its global transaction has ended, or is the victim of a deadlock.
     pub async fn wait(&self, proxied: &Proxied) -> Result<(), Error> {
-        let (xid, deferred, due, earlier) = {
+        let (xid, deferred, due) = {
             let mut open = self.open.lock();
-            (
-                open.xid,
-                open.deferred.take(),
-                open.due.take(),
-                open.migrating.clone(),
-            )
+            (open.xid, open.deferred.take(), open.due.take())
         };
         if let Some(migration) = due {
             let (pool, kind) = (&proxied.pool, Kind::Checked(None));
             let mut branch = Branch::new(kind, pool, Ending::Recorded).expect("it is not plain");
             branch.turns.timeouts.inherit(*self.timeouts.lock());
-            let migrating = pool.before_migration(&branch, &migration, earlier).await?;
+            let (earlier, backend) = {
+                let open = self.open.lock();
+                (
+                    open.migrating.clone(),
+                    open.backend.and_then(|pid| pid.try_into().ok()),
+                )
+            };
+            let migrating = pool
+                .before_migration(&branch, &migration, earlier, backend)
+                .await?;
             self.open.lock().migrating = Some(migrating);
         }
         if let Some((sql, values)) = &deferred {

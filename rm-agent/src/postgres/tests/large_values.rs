@@ -128,3 +128,19 @@ async fn undo_does_not_read_the_values_that_an_update_has_left_alone() {
     f.roll_back(xid(1), 1).await.expect("undone");
     assert_eq!(f.number("SELECT sum(views) FROM page").await, 0);
 }
+
+#[tokio::test]
+async fn new_row_after_a_suppressed_update_is_recorded_whole() {
+    let f = Fixture::new(&format!(
+        "{}; CREATE TRIGGER quiet BEFORE UPDATE ON page
+           FOR EACH ROW EXECUTE FUNCTION suppress_redundant_updates_trigger()",
+        pages::<sqlx::Postgres>()
+    ))
+    .await;
+    let before = f.dump("page").await;
+    let upsert = "INSERT INTO page VALUES (4, 'd', 0, ''), (5, 'e', 0, REPEAT('x', 1500)) \
+                  ON CONFLICT (id) DO UPDATE SET views = excluded.views";
+    f.branch(xid(1), &[upsert]).await.expect("commits");
+    f.roll_back(xid(1), 1).await.expect("undone");
+    assert!(f.dump("page").await == before);
+}

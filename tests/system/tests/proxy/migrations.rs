@@ -260,5 +260,45 @@ async fn direct_truncate_passes_after_a_commit_and_fails_beside_a_rollback() -> 
     direct.ok(&[repeatable]).await?;
 
     branch(&f, &proxy, INSERT).await?;
-    direct.ok(&["TRUNCATE account, undo_log"]).await
+    proxy
+        .marked_client()
+        .await?
+        .ok(&["TRUNCATE account, undo_log"])
+        .await
+}
+
+#[tokio::test]
+async fn truncate_runs_no_code_of_a_role_that_has_made_an_undo_log_of_its_own() -> Result<()> {
+    let (f, proxy) = start(ACCOUNT).await?;
+    let role = format!("stranger_{}", proxy.database);
+    execute(
+        &f,
+        &format!(
+        "CREATE ROLE {role}; GRANT {role} TO CURRENT_USER; CREATE SCHEMA other AUTHORIZATION {role};
+         SET LOCAL ROLE {role}; CREATE TABLE other.undo_log ();
+         CREATE FUNCTION other.accede_is_undecided(pg_snapshot, bigint[]) RETURNS boolean
+         LANGUAGE plpgsql SECURITY DEFINER AS 'BEGIN RAISE ''it has run''; END'"
+    ),
+    )
+    .await?;
+    execute(&f, "TRUNCATE account").await
+}
+
+#[tokio::test]
+async fn migration_that_has_locked_its_table_gives_way_while_it_waits() -> Result<()> {
+    let (f, proxy) = start(ACCOUNT).await?;
+    let (xid, mut tool) = (
+        branch(&f, &proxy, DELETE).await?,
+        proxy.marked_client().await?,
+    );
+    tool.ok(&["BEGIN", "CREATE INDEX ON account (balance)"])
+        .await?;
+    tool.query("ALTER TABLE account ADD note text")
+        .send()
+        .await?;
+    assert!(tool.is_silent_for(MOMENT).await);
+    f.roll_back(xid).await?;
+    assert!(tool.answer().await?.contains("error 40001"));
+    assert!(tool.error.contains("is rolling back"), "{}", tool.error);
+    Ok(())
 }
