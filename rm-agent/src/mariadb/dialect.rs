@@ -274,7 +274,8 @@ impl Dialect for MySql {
         migration: &'c Migration,
         _: bool,
     ) -> BoxFuture<'c, Result<(), sqlx::Error>> {
-        Box::pin(connection.pool.before_migration(migration))
+        let has_locks = connection.pooled.session().is_manual;
+        Box::pin(connection.pool.before_migration(migration, has_locks))
     }
 
     fn wait_in_advance<'c>(

@@ -28,6 +28,8 @@ use crate::{
 #[derive(Clone, Debug)]
 pub(super) struct Migrating {
     reach: Reach,
+    /// The names in its statements.
+    names: Vec<String>,
     /// A snapshot from before its first statement.
     since: Option<Snapshot>,
 }
@@ -37,6 +39,12 @@ impl Migrating {
     pub(super) fn needs_check(&self) -> bool {
         self.reach > Reach::Extends
     }
+}
+
+/// The SQL condition that a row of `pg_class` has one of these names.
+fn is_named(alias: &str, names: &[String]) -> String {
+    let names = Vec::from_iter(names.iter().map(|name| literal(name))).join(", ");
+    format!("{alias}.relname = ANY (ARRAY[{names}]::name[])")
 }
 
 /// Has a row for each session that has waited a while for a lock of the session `backend`.
@@ -62,18 +70,19 @@ impl AtPool {
     ) -> Result<Migrating, Error> {
         if let Some(earlier) = earlier {
             let reach = earlier.reach.max(*reach);
-            return Ok(Migrating { reach, ..earlier });
+            let names = [&earlier.names[..], names].concat();
+            return Ok(Migrating {
+                reach,
+                names,
+                ..earlier
+            });
         }
-        // A test fixture that empties or drops `undo_log` too leaves nothing to undo.
-        if names.iter().all(|name| name != "undo_log") {
-            let names = Vec::from_iter(names.iter().map(|name| literal(name))).join(", ");
-            let named = format!("c.relname = ANY (ARRAY[{names}]::name[])");
-            let tables = self.migrated_tables(&named, "true").await?;
-            self.wait_for_migrated(branch, &tables, backend).await?;
-        }
+        let tables = self.migrated_tables(&is_named("c", names), "true").await?;
+        self.wait_for_migrated(branch, &tables, backend).await?;
         let rows = self.read_undo_log(undone::SNAPSHOT.to_owned()).await?;
         Ok(Migrating {
             reach: *reach,
+            names: names.clone(),
             since: rows.first().and_then(undone::snapshot_in),
         })
     }
@@ -89,9 +98,15 @@ impl AtPool {
             format!("l.pid = {backend}"),
             migrating.reach == Reach::Copies,
         );
+        // Dropping a foreign key also locks the table that it references, but leaves its rows alone.
         let locked = format!(
             "c.oid IN (SELECT l.relation FROM pg_catalog.pg_locks l WHERE {own} \
-             AND ({copies} OR l.mode IN ('AccessExclusiveLock', 'ShareRowExclusiveLock')))"
+               AND ({copies} OR l.mode = 'AccessExclusiveLock')) \
+             AND ({copies} OR {} OR NOT EXISTS ( \
+               SELECT FROM pg_catalog.pg_class child JOIN pg_catalog.pg_constraint k ON k.conrelid = child.oid \
+               WHERE {} AND k.confrelid = root.oid))",
+            is_named("root", &migrating.names),
+            is_named("child", &migrating.names)
         );
         let tables = self.migrated_tables(&locked, &own).await?;
         self.wait_for_migrated(branch, &tables, Some(backend))
@@ -129,7 +144,7 @@ impl AtPool {
         undecided::wait(branch, Unknown::Migrated(tables), run).await
     }
 
-    /// The hashes by which undo records list the tables `c` that meet `condition`. There are none if a
+    /// The hashes by which undo records list the tables `c` that meet `condition`, or their partition `root`. There are none if a
     /// lock `l` that meets `own` keeps the records from being read, as when a test empties all tables.
     async fn migrated_tables(&self, condition: &str, own: &str) -> Result<Vec<i64>, Error> {
         let query = format!(

@@ -49,7 +49,8 @@ fn relations_query(tables: &[LockedTable]) -> String {
            ARRAY(SELECT attname::text FROM pg_catalog.pg_attribute WHERE attrelid = c.oid),
            c.relkind IN ('r', 'p') AND NOT EXISTS (
              SELECT FROM pg_catalog.pg_attribute, aclexplode(attacl)
-             WHERE attrelid = c.oid AND privilege_type = 'SELECT')
+             WHERE attrelid = c.oid AND privilege_type = 'SELECT'),
+           CASE WHEN c.relkind = 'r' AND c.relhassubclass THEN root.oid::int8 END
          FROM pg_catalog.pg_class c JOIN pg_catalog.pg_namespace n ON n.oid = c.relnamespace
          CROSS JOIN LATERAL (
            WITH RECURSIVE family (id) AS (
@@ -150,6 +151,8 @@ struct Relation {
     columns: Vec<String>,
     /// A view has no `xmin`, and a role that may select only some columns cannot read it.
     shows_xmin: bool,
+    /// The oid of the table in `root`, if the relation has children, whose keys may equal its own.
+    member: Option<i64>,
 }
 
 impl Relation {
@@ -161,6 +164,7 @@ impl Relation {
             root: (row.try_get(3)?, row.try_get(4)?),
             columns: row.try_get(5)?,
             shows_xmin: row.try_get(6)?,
+            member: row.try_get(7)?,
         })
     }
 
@@ -214,13 +218,18 @@ impl Relation {
         };
         let keys = written.iter().filter(is_own).flat_map(|it| &it.keys);
         let keys = Vec::from_iter(keys.take(MAX_SKIPPED_ROWS).map(String::as_str));
+        let member = self
+            .member
+            .filter(|_| namesakes.iter().all(|it| it.shows_xmin));
+        let is_member = member.map(|oid| format!(" AND {}.tableoid = {oid}", locked.reference));
         // CASE keeps the planner from estimating the selectivity of each key.
         Ok(Some(format!(
-            "CASE WHEN {}::regclass::oid = {} \
+            "CASE WHEN {}::regclass::oid = {}{} \
              AND pg_catalog.encode(pg_catalog.substr(pg_catalog.record_send({key}), {}), 'hex') \
              = ANY (pg_catalog.string_to_array('{}', ',')) THEN false ELSE true END",
             literal(&quoted_name(&locked.table)),
             self.oid,
+            is_member.unwrap_or_default(),
             KEY_HEADER + 1,
             keys.join(","),
         )))

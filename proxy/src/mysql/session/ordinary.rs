@@ -4,7 +4,10 @@
 //! the end of its answer. For that check, a statement in autocommit mode runs in a transaction. A
 //! procedure cannot, because each of its statements must commit by itself, so it only waits before.
 
-use accede_proxy_wire::mysql::{Error, Malformed, Response, answer, packet, status};
+use accede_proxy_wire::{
+    mysql::{Error, Malformed, Response, answer, packet, status},
+    target,
+};
 use accede_rm_agent::proxied::mysql::{Ordinary, migration, skips_locked};
 use bytes::{Bytes, BytesMut};
 
@@ -127,7 +130,10 @@ impl Session<'_> {
         request: &mut Request,
     ) -> Result<Response, Failure> {
         self.row_count.overwrite();
-        if known.sql.is_none() && self.is_for_other_database(request).await? {
+        // A restore locks `undo_log` while it fills it, so the agent could not read it.
+        let is_restore = self.remnants.has_locked_tables
+            && target::name(&request.sql).is_some_and(|table| table == "undo_log");
+        if is_restore || known.sql.is_none() && self.is_for_other_database(request).await? {
             return self.pass(request).await;
         }
         let (bytes, parameters) = (request.sql.clone(), self.parameters(request));
@@ -184,7 +190,8 @@ impl Session<'_> {
             return Ok(());
         }
         let is_open = self.is_open().await?;
-        let waited = lend!(self, loan => loan.before_migration(&migration));
+        let has_locks = is_open || self.remnants.has_locked_tables;
+        let waited = lend!(self, loan => loan.before_migration(&migration, has_locks));
         self.settle(waited, is_open).await
     }
 

@@ -32,11 +32,38 @@ fn words(sql: &str) -> impl Iterator<Item = String> {
     words.filter(|it| !it.is_empty()).map(str::to_lowercase)
 }
 
+/// Turns each comment that MySQL or MariaDB runs, such as `/*!40000 DROP TABLE a */`, into plain text.
+fn with_executable_comments_opened(sql: &str) -> Cow<'_, str> {
+    if !sql.contains("/*!") && !sql.contains("/*M!") {
+        return sql.into();
+    }
+    let sql = sql.replace("/*M!", "/*!");
+    let mut parts = sql.split("/*!");
+    let first = parts.next().map(str::to_owned);
+    let opened = parts.map(|rest| {
+        let rest = rest.trim_start_matches(|it: char| it.is_ascii_digit());
+        rest.replacen("*/", " ", 1)
+    });
+    Vec::from_iter(first.into_iter().chain(opened))
+        .join(" ")
+        .into()
+}
+
 impl Migration {
+    /// A test fixture or a restore that also empties `undo_log` leaves nothing to undo, and does not count.
     pub fn of(sql: &str, syntax: Syntax) -> Option<Self> {
-        let Some(text) = Text::of(sql, syntax) else {
-            return Self::of_unreadable(sql);
+        let sql = match syntax {
+            Syntax::Postgres => sql.into(),
+            Syntax::MySql => with_executable_comments_opened(sql),
         };
+        let found = match Text::of(&sql, syntax) {
+            Some(text) => Self::of_tokens(&text),
+            None => Self::of_unreadable(&sql),
+        };
+        found.filter(|it| it.names.iter().all(|name| name != "undo_log"))
+    }
+
+    fn of_tokens(text: &Text<'_>) -> Option<Self> {
         let statements = text.parts(text.indexes(), ';').into_iter();
         let found = statements.filter_map(|statement| text.migration(statement));
         let (reaches, places): (Vec<_>, Vec<_>) = found.unzip();
@@ -47,7 +74,7 @@ impl Migration {
         })
     }
 
-    /// For a text that the lexer refuses, such as one with an executable comment.
+    /// For a text that the lexer refuses, such as one with the quotes of SQLite.
     fn of_unreadable(sql: &str) -> Option<Self> {
         let names = Vec::from_iter(words(sql));
         let is_ddl = VERBS.contains(&names.first()?.as_str());
@@ -204,6 +231,7 @@ mod tests {
             ),
             (Postgres, "CREATE TABLE a AS TABLE job", Copies),
             (MySql, "RENAME TABLE `job` TO a, b TO `job`", Changes),
+            (Postgres, "ALTER TABLE `job` ADD `it's` int", Changes),
             (MySql, "CREATE OR REPLACE TABLE job (id int)", Changes),
             (MySql, "ALTER IGNORE TABLE job ADD UNIQUE (a)", Changes),
             (
@@ -217,7 +245,7 @@ mod tests {
                 "ALTER TABLE a EXCHANGE PARTITION p WITH TABLE job",
                 Changes,
             ),
-            (MySql, "DROP TABLE job /*!32312 RESTRICT */", Changes),
+            (MySql, "/*!40000 DROP TABLE job */", Changes),
         ] {
             let migration = Migration::of(sql, syntax).expect(sql);
             assert_eq!(migration.reach, reach, "{sql}");
@@ -246,6 +274,8 @@ mod tests {
                 "ALTER TABLE job ADD INDEX (a), DROP KEY b, ALGORITHM = INPLACE",
             ),
             (MySql, "DROP TEMPORARY TABLE job"),
+            (MySql, "/*!40000 ALTER TABLE `job` DISABLE KEYS */"),
+            (Postgres, "TRUNCATE job, undo_log"),
         ] {
             assert_eq!(Migration::of(sql, syntax), None, "{sql}");
         }

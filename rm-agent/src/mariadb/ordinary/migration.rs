@@ -18,9 +18,11 @@ use crate::{
 };
 
 impl AtPool {
+    /// A session that `has_locks` gives way to a writer that may need them.
     pub(in crate::mariadb) async fn before_migration(
         &self,
         Migration { reach, names }: &Migration,
+        has_locks: bool,
     ) -> Result<(), sqlx::Error> {
         let (text, mut outline) = (format!("INSERT {}", names.join(" ")), Outline::default());
         names.iter().for_each(|name| outline.rest.add_rows(name));
@@ -29,6 +31,9 @@ impl AtPool {
             Reach::Copies => Ordinary::new(work(&text), false),
             Reach::Extends | Reach::Changes => Ordinary::with_outline(work(&text), outline),
         };
+        if has_locks {
+            return ordinary.wait_with_locks(self).await;
+        }
         let (conflicts, deadline) = (ordinary.conflicts(self).await?, deadline(self));
         loop {
             match conflicts.wait(self, deadline).await {

@@ -62,12 +62,17 @@ impl Loan {
         }
     }
 
-    /// Waits for the undecided writers of a migration's tables.
+    /// Waits for the undecided writers of a migration's tables. `has_locks` says that the session has
+    /// locked tables, or has an open transaction.
     ///
     /// # Errors
     /// If the wait fails.
-    pub async fn before_migration(&self, migration: &Migration) -> Result<(), sqlx::Error> {
-        self.pool.before_migration(migration).await
+    pub async fn before_migration(
+        &self,
+        migration: &Migration,
+        has_locks: bool,
+    ) -> Result<(), sqlx::Error> {
+        self.pool.before_migration(migration, has_locks).await
     }
 
     /// Narrows the statement down to its rows. Returns whether it has used the session for that.

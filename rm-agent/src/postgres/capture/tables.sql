@@ -112,7 +112,8 @@ BEGIN
       CREATE OR REPLACE FUNCTION %1$s(regclass) RETURNS boolean LANGUAGE plpgsql
       AS 'BEGIN RETURN accede_capture.record($1); END';
       CREATE OR REPLACE FUNCTION %1$s(regclass, interval) RETURNS boolean LANGUAGE plpgsql
-      AS 'BEGIN IF to_regnamespace(''accede_capture'') IS NULL THEN RETURN false; END IF;
+      AS 'BEGIN
+            IF has_schema_privilege(to_regnamespace(''accede_capture''), ''USAGE'') IS NOT TRUE THEN RETURN false; END IF;
             RETURN accede_capture.record($1, $2); END';
       CREATE OR REPLACE FUNCTION %1$s() RETURNS trigger LANGUAGE plpgsql AS %2$L;
       GRANT EXECUTE ON FUNCTION %1$s(regclass, bytea, bytea), %1$s(tid, tid, regclass), %1$s(regclass),

@@ -184,8 +184,11 @@ async fn migration_waits_for_the_rollback_of_its_table() -> Result<()> {
         ("TRUNCATE account", "account", 0),
     ] {
         let xid = branch(&f, &proxy, DELETE).await?;
-        tool.ok(&["ALTER TABLE stock ADD a int", "ALTER TABLE stock DROP a"])
-            .await?;
+        tool.ok(&[
+            "ALTER TABLE stock ADD a int REFERENCES account",
+            "ALTER TABLE stock DROP a",
+        ])
+        .await?;
         tool.ok(&[
             "CREATE INDEX CONCURRENTLY ON account (balance)",
             "GRANT SELECT ON account TO PUBLIC",

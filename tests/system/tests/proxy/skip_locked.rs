@@ -175,7 +175,7 @@ async fn undecided_job_is_skipped_beside_a_namesake_and_in_a_child_table() -> Re
     f.client().await?.ok(&[tables]).await?;
     schema::capture(&f.url, &[]).await?;
     let mut client = proxy.client_in(owner).await?;
-    client.ok(&["INSERT INTO urgent VALUES (1)"]).await?;
+    client.ok(&["INSERT INTO urgent VALUES (1), (5)"]).await?;
     let mut worker = local(&proxy).await?;
     let first = async |worker: &mut Client, table: &str| {
         let sql = format!("SELECT * FROM {table} ORDER BY 1 LIMIT 1 FOR UPDATE SKIP LOCKED");

@@ -334,7 +334,11 @@ async fn migration_waits_for_the_undecided_rows_of_its_table() -> Result<()> {
         "ALTER TABLE item ADD stock int",
     ])
     .await?;
-    for sql in [SWAP, "CREATE TABLE copy SELECT * FROM shelf"] {
+    for sql in [
+        SWAP,
+        "CREATE TABLE copy SELECT * FROM shelf",
+        "/*!40000 DROP TABLE stock */",
+    ] {
         let message = tool.fails(sql, 1213).await?;
         assert!(message.contains(&xid.to_string()), "{message}");
     }
@@ -342,4 +346,17 @@ async fn migration_waits_for_the_undecided_rows_of_its_table() -> Result<()> {
     tool.ok(&[SWAP]).await?;
     assert_eq!(tool.value("SELECT MIN(count) FROM former").await?, "100");
     Ok(())
+}
+
+#[tokio::test]
+async fn restore_can_fill_undo_log_while_it_has_locked_it() -> Result<()> {
+    let f = Fixture::new(&[]).await?;
+    let restore = [
+        "LOCK TABLES `undo_log` WRITE",
+        "/*!40000 ALTER TABLE `undo_log` DISABLE KEYS */",
+        "INSERT INTO `undo_log` (xid, branch_id, rollback_info, log_status, log_created) \
+         VALUES (1, 1, '', 1, NOW())",
+        "UNLOCK TABLES",
+    ];
+    f.client_in("local").await?.ok(&restore).await
 }
