@@ -213,7 +213,7 @@ impl Table {
     /// deletes and inserts a row whose key has changed, and a cascade reads the rows that it starts from.
     pub fn may_move(&self, may_change: impl Fn(usize) -> bool) -> bool {
         let may_change = |column: usize| may_change(column) || self.columns[column].generated;
-        self.key.iter().copied().any(&may_change) || self.cascading_keys_for(&may_change).is_some()
+        self.key.iter().copied().any(&may_change) || self.cascading_keys_for(may_change).is_some()
     }
 
     /// Finds a foreign key whose ON UPDATE action cascades from a column for which `changed` is
