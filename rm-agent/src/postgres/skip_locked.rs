@@ -83,10 +83,10 @@ impl Unfinished {
     /// The condition that none of these transactions has written a row, except the statement's own.
     /// That is the only one whose rows are visible while it is in progress.
     ///
-    /// The server must not be asked about an id beyond the statement's snapshot, because a frozen row
-    /// may have one that is not assigned yet. Such a row is skipped only if the snapshot does not see it,
-    /// as when the statement follows a concurrent update.
-    fn exclude(&self, LockedTable { table, reference }: &LockedTable) -> String {
+    /// A frozen row may have an id that is not assigned yet, for which the server would raise an error.
+    /// Another transaction's row from beyond the statement's snapshot is seen only once the statement has
+    /// locked it, so an unlocked one needs no question.
+    fn exclude(&self, reference: &str) -> String {
         let (next, running) = (self.next, undone::array(self.running.iter().copied()));
         // A row has only the lower 32 bits of an id. Take the nearest id that has them.
         let lowest = next - (1 << 31);
@@ -96,12 +96,10 @@ impl Unfinished {
         );
         format!(
             "CASE WHEN NOT ({id} = ANY ('{running}'::int8[]) OR {id} BETWEEN {next} AND {}) THEN true \
-             WHEN {id} < pg_catalog.pg_snapshot_xmax(pg_catalog.pg_current_snapshot())::text::int8 \
-             THEN pg_catalog.pg_xact_status({id}::text::xid8) = 'in progress' \
-             ELSE EXISTS (SELECT FROM {} accede_seen \
-               WHERE accede_seen.ctid = {reference}.ctid AND accede_seen.xmin = {reference}.xmin OFFSET 0) END",
-            next + FUTURE_TRANSACTION_IDS,
-            quoted_name(table)
+             WHEN {id} >= pg_catalog.pg_snapshot_xmax(pg_catalog.pg_current_snapshot())::text::int8 \
+               AND {reference}.xmax = '0' THEN true \
+             ELSE pg_catalog.pg_xact_status({id}::text::xid8) = 'in progress' END",
+            next + FUTURE_TRANSACTION_IDS
         )
     }
 }
@@ -279,7 +277,7 @@ impl<R: Fn(String) -> F, F: Future<Output = Result<Vec<PgRow>, Error>>> Records<
                 own.extend(relation.exclude(&locked, &namesakes, &written)?);
             }
             if !namesakes.is_empty() && namesakes.iter().all(|relation| relation.shows_xmin) {
-                own.push(unfinished.exclude(&locked));
+                own.push(unfinished.exclude(&locked.reference));
             }
             conditions.extend(own.into_iter().map(|condition| (locked.clone(), condition)));
         }

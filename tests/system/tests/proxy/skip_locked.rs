@@ -11,7 +11,7 @@ use crate::{
 };
 
 const JOBS: &str = "
-CREATE TABLE job (id int PRIMARY KEY, state text NOT NULL DEFAULT 'new') PARTITION BY RANGE (id);
+CREATE TABLE job (id int PRIMARY KEY, state text NOT NULL DEFAULT 'new', tag text) PARTITION BY RANGE (id);
 CREATE TABLE job_common PARTITION OF job DEFAULT;
 INSERT INTO job SELECT generate_series(2, 40);
 CREATE TABLE claim (job int PRIMARY KEY);
@@ -185,5 +185,23 @@ async fn undecided_job_is_skipped_beside_a_namesake_and_in_a_child_table() -> Re
     assert_eq!(first(&mut worker, "claim").await?, "row 5, SELECT 1, idle");
     worker.ok(&["SET search_path = cron, public"]).await?;
     assert_eq!(first(&mut worker, "job").await?, "row 1, SELECT 1, idle");
+    Ok(())
+}
+
+#[tokio::test]
+async fn job_that_a_branch_updates_while_the_query_runs_is_skipped() -> Result<()> {
+    let (f, proxy, _) = with_undecided_job().await?;
+    let mut gate = f.client().await?;
+    gate.ok(&["SELECT pg_advisory_lock(1)"]).await?;
+    let mut worker = local(&proxy).await?;
+    let waits = "WHERE (SELECT true FROM pg_advisory_xact_lock(1)) AND";
+    let next = NEXT.replace("$1", "1").replace("WHERE", waits);
+    worker.query(&next).send().await?;
+    f.session("wait_event = 'advisory'").await?;
+    let mut late = proxy.client_in(f.begin().await?).await?;
+    late.ok(&["UPDATE job SET tag = 'late' WHERE id = 2"])
+        .await?;
+    gate.ok(&["SELECT pg_advisory_unlock(1)"]).await?;
+    assert_eq!(worker.answer().await?, "row 3, SELECT 1, idle");
     Ok(())
 }
