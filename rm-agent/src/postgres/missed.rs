@@ -1,13 +1,22 @@
 //! Finds the rows that a statement looked for but did not find, or could not insert, and waits
 //! until no undo can change that result: see [`missed`].
 
-use std::{sync::Arc, time::Instant};
+use std::{collections::BTreeSet, sync::Arc, time::Instant};
 
 use accede_proto::Xid;
 use sqlx::Executor as _;
 use tokio::time::timeout;
 
-use super::{AtConnection, Statement, codes, images::image, undone, values::for_table};
+use super::{
+    AtConnection, Statement,
+    capture::report::table_id,
+    codes,
+    duplicate::{self, Duplicate},
+    images::image,
+    lookup::looking_up,
+    undone,
+    values::for_table,
+};
 use crate::{
     at::{
         lock_key::{LockKeys, hash, named_keys},
@@ -155,8 +164,49 @@ impl AtConnection {
                 keys.merge(constraint_failure.locks(reason, named));
             }
         }
-        self.settle(&keys, Wait::Block).await?;
-        match self.undone_during(attempt, &keys).await? {
+        self.settle_cause(&keys, attempt).await
+    }
+
+    /// Like [`settle_constraint_failure`](Self::settle_constraint_failure), for a statement whose text does
+    /// not show the row, as when a function or a trigger writes it.
+    pub(super) async fn settle_duplicate(
+        &mut self,
+        duplicate: Duplicate<'_>,
+        attempt: Attempt,
+    ) -> Result<(), Error> {
+        let (connections, planner) = (self.pool.phase_two(), self.pool.planner());
+        let keys = async {
+            let Some(index) = duplicate.index(connections).await? else {
+                return Ok(BTreeSet::new());
+            };
+            let mut catalog = connections
+                .begin_with(self.pool.begin_sql())
+                .await
+                .map_err(looking_up)?;
+            let info = planner
+                .captured_table(table_id(&index.table_id)?, &mut catalog)
+                .await;
+            catalog.rollback().await.map_err(looking_up)?;
+            match info {
+                // No branch can have written it.
+                Err(Error::Table { .. }) => Ok(BTreeSet::new()),
+                info => duplicate.keys(connections, index, &info?.table).await,
+            }
+        };
+        // Before a savepoint, this very transaction may have locked the table.
+        let keys = timeout(limits::LOCK_WAIT, keys)
+            .await
+            .unwrap_or(Ok(BTreeSet::new()));
+        let keys = LockKeys {
+            shared: duplicate::or_none(keys)?,
+            ..LockKeys::default()
+        };
+        self.settle_cause(&keys, attempt).await
+    }
+
+    async fn settle_cause(&mut self, keys: &LockKeys, attempt: Attempt) -> Result<(), Error> {
+        self.settle(keys, Wait::Block).await?;
+        match self.undone_during(attempt, keys).await? {
             Some(undone) => Err(self.own_branch().basis.stale_read(undone)),
             None => Ok(()),
         }

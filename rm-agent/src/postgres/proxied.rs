@@ -8,7 +8,6 @@ mod answers;
 mod checkpoint;
 mod collisions;
 mod commit;
-mod duplicate;
 mod forecast;
 pub(crate) mod held;
 mod locked;
@@ -29,10 +28,8 @@ use accede_proto::Xid;
 use sqlx::FromRow as _;
 use tokio::{sync::OnceCell, time::timeout};
 
-pub use self::{
-    duplicate::Duplicate,
-    tracker::{Sent, Start, Tracker},
-};
+pub use self::tracker::{Sent, Start, Tracker};
+pub use super::duplicate::Duplicate;
 use super::{
     AtPool, Branch, begin::begin_non_branch, capture::report::unknown_format,
     connection::PooledConnection, undone,

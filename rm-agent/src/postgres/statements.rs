@@ -7,6 +7,7 @@ use super::{
     AtConnection, AtPool, Statement, Step,
     cascade::delete,
     catalog::stamp_sql,
+    duplicate::Duplicate,
     images::images,
     locking::LockingStatement,
     missed::{Attempt, constraint_failure},
@@ -74,7 +75,14 @@ impl AtConnection {
             },
             Plan::Captured(plan) => {
                 self.start_capture().await?;
-                Box::pin(self.run_planned(statement, plan)).await
+                let attempt = Attempt::begin(true);
+                let ran = Box::pin(self.run_planned(statement, plan)).await;
+                if let Some(duplicate) = ran.as_ref().err().and_then(Duplicate::of)
+                    && !self.own_branch().own.excludes_readers
+                {
+                    Box::pin(self.settle_duplicate(duplicate, attempt)).await?;
+                }
+                ran
             }
             Plan::Counted(plan, _) if self.is_ordinary() => {
                 self.own_branch().changes.mark_incomplete();

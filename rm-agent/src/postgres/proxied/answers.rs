@@ -9,43 +9,21 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use super::{Connection, Local, Mode, kinds, request, with_catalog_timeout};
 use crate::{
-    at::{image::RowImage, table::Table},
     engine::reads::Snapshot,
-    error::{Error, sql_state},
+    error::Error,
     postgres::{
         capture::{
             notes,
-            report::{Report, table_id, unknown_format},
+            report::{Report, table_id},
         },
         catalog::TableInfo,
-        images::decode,
+        duplicate::{self, Duplicate},
+        lookup::{is_unanswerable, looking_up},
     },
     registrar::{LockKey, RowLocks},
 };
 
 pub(super) type Keys = BTreeSet<Vec<u8>>;
-
-pub(super) fn looking_up(error: sqlx::Error) -> Error {
-    Error::own_or_database("looking up the rows that a statement names")(error)
-}
-
-/// Whether a row lookup failed because its values do not fit the columns, so that no row has them,
-/// or because the role may not read the columns.
-pub(super) fn is_unanswerable(error: &sqlx::Error) -> bool {
-    let state = sql_state(error).unwrap_or_default();
-    ["22", "23", "42"]
-        .iter()
-        .any(|class| state.starts_with(class))
-}
-
-/// Wraps a query for row images so that it returns each image as hex text.
-pub(super) fn in_hex(images: &str) -> String {
-    format!("SELECT encode(record_send(image), 'hex') FROM ({images}) accede_images(image)")
-}
-
-pub(super) fn from_text(table: &Table, digits: &str) -> Result<RowImage, Error> {
-    decode(&hex::decode(digits).map_err(|_| unknown_format())?, table).map_err(looking_up)
-}
 
 impl Local<'_> {
     /// Remembers the rows that `INSERT … ON CONFLICT` has skipped so far, so that
@@ -83,6 +61,29 @@ impl Local<'_> {
         let mut keys = with_catalog_timeout(self.branch.lock_wait(), keys).await?;
         self.proxied.release(catalog).await?;
         keys.retain(|key| locked.binary_search_by(|known| (**known).cmp(key)).is_err());
+        self.unconfirmed.extend(keys);
+        Ok(())
+    }
+
+    /// Remembers the row that caused a unique violation, so that [`confirm`](Self::confirm) waits
+    /// for its row locks.
+    ///
+    /// # Errors
+    /// If the database fails.
+    pub async fn doubt_duplicate(&mut self, duplicate: Duplicate<'_>) -> Result<(), Error> {
+        if self.proxied.mode == Mode::Xa || duplicate.index.is_empty() {
+            return Ok(());
+        }
+        let (connections, time_limit) = (self.proxied.pool.sqlx_pool(), self.branch.lock_wait());
+        let keys = async {
+            if let Some(index) = duplicate.index(connections).await?
+                && let Some(info) = self.lockable_table(&index.table_id).await?
+            {
+                return duplicate.keys(connections, index, &info.table).await;
+            }
+            Ok(Keys::new())
+        };
+        let keys = duplicate::or_none(with_catalog_timeout(time_limit, keys).await)?;
         self.unconfirmed.extend(keys);
         Ok(())
     }

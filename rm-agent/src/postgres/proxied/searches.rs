@@ -3,11 +3,7 @@
 
 use std::sync::Arc;
 
-use super::{
-    Connection, Local,
-    answers::{from_text, in_hex, is_unanswerable, looking_up},
-    request,
-};
+use super::{Connection, Local, request};
 use crate::{
     at::{
         lock_key::{hash, named_keys, of_table},
@@ -19,7 +15,12 @@ use crate::{
         table::Table,
     },
     error::{Error, sql_state},
-    postgres::{capture::report::table_id, catalog::quoted_name, undecided},
+    postgres::{
+        capture::report::table_id,
+        catalog::quoted_name,
+        lookup::{from_text, in_hex, is_unanswerable, looking_up},
+        undecided,
+    },
 };
 
 /// Returns a captured table's id, whether the client has locked it against all other sessions, and

@@ -103,3 +103,30 @@ async fn canceled_lookup_does_not_pass_for_a_key_that_nobody_holds() {
     let error = f.branch(xid(2), &[INSERT]).await.expect_err("it fails");
     assert!(error.to_string().contains("query_canceled"), "{error}");
 }
+
+#[tokio::test]
+async fn duplicate_in_a_function_or_a_with_query_waits_for_its_undecided_row() {
+    let function = format!("CREATE FUNCTION note() RETURNS void LANGUAGE sql AS '{INSERT}'");
+    let f = super::captured(&format!("{REQUESTS}; {function}"), &[]).await;
+    let with = format!("WITH new AS ({INSERT} RETURNING 1) SELECT * FROM new");
+    let merge = "MERGE INTO request USING (SELECT 1) new ON false WHEN NOT MATCHED THEN INSERT (key) VALUES (1)";
+    let mut cases = vec!["SELECT note()", &with, merge];
+    cases.retain(|sql| accede_test_servers::postgres::has_statement(sql));
+    f.branch(xid(1), &[INSERT]).await.expect("the first row");
+    for sql in &cases {
+        let error = f.branch(xid(2), &[sql]).await.expect_err(sql);
+        assert!(
+            error.to_string().contains("LockWaitTimedOut"),
+            "{sql}: {error}"
+        );
+    }
+    f.registrar.end(xid(1));
+    for sql in &cases {
+        let error = f.branch(xid(3), &[sql]).await.expect_err(sql);
+        assert_eq!(
+            sql_state(&error).as_deref(),
+            Some("23505"),
+            "{sql}: {error}"
+        );
+    }
+}

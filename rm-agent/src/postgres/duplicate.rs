@@ -1,23 +1,27 @@
 //! Finds the row that a failed statement has collided with, from the fields of its error.
 //!
-//! The client's transaction has failed, so the queries run on the pool, and include the client's
+//! The statement's transaction has failed, so the queries run on other connections, and include its
 //! input only as quoted values.
 
-use sqlx::{AssertSqlSafe, FromRow, Row as _};
+use std::collections::BTreeSet;
+
+use sqlx::{
+    AssertSqlSafe, FromRow, PgPool, Row as _,
+    postgres::{PgDatabaseError, PgRow},
+};
 
 use super::{
-    Local, Mode,
-    answers::{Keys, from_text, in_hex, is_unanswerable, looking_up},
-    with_catalog_timeout,
+    codes,
+    lookup::{from_text, in_hex, is_unanswerable, looking_up},
+    settings::literal,
 };
 use crate::{
     at::{
         lock_key::{self, LockKeys},
         postgres::rewrite::image_of,
-        table::quote_qualified,
+        table::{Table, quote_qualified},
     },
     error::{Error, sql_state},
-    postgres::{codes, settings::literal},
 };
 
 /// The fields of a unique violation.
@@ -39,7 +43,7 @@ SELECT accede_capture.identify(i.indrelid), i.indisprimary, coalesce(pg_get_expr
        ARRAY(SELECT pg_get_indexdef(i.indexrelid, n, true) FROM generate_series(1, i.indnkeyatts) n)
 FROM pg_catalog.pg_index i WHERE i.indexrelid = to_regclass($1) AND accede_capture.has_triggers(i.indrelid)";
 
-/// Limits the wait for the table, because the client's own transaction may have locked it against
+/// Limits the wait for the table, because the statement's own transaction may have locked it against
 /// all other sessions.
 const SHORT_LOCK_TIMEOUT: &str = "SET LOCAL lock_timeout = 250";
 
@@ -47,51 +51,87 @@ const SHORT_LOCK_TIMEOUT: &str = "SET LOCAL lock_timeout = 250";
 /// at most.
 const MAX_SPLITS: usize = 32;
 
-impl Local<'_> {
-    /// Remembers the row that caused a unique violation, so that [`confirm`](Self::confirm) waits
-    /// for its row locks.
-    ///
-    /// # Errors
-    /// If the database fails.
-    pub async fn doubt_duplicate(&mut self, duplicate: Duplicate<'_>) -> Result<(), Error> {
-        if self.proxied.mode == Mode::Xa || duplicate.index.is_empty() {
-            return Ok(());
+/// The result of [`INDEX`].
+pub(super) struct Index {
+    pub(super) table_id: String,
+    is_primary: bool,
+    condition: String,
+    columns: Vec<String>,
+}
+
+async fn query(connections: &PgPool, sql: String) -> Result<Vec<PgRow>, sqlx::Error> {
+    let sql = AssertSqlSafe(format!("{SHORT_LOCK_TIMEOUT}; {sql}"));
+    sqlx::raw_sql(sql).fetch_all(connections).await
+}
+
+/// Turns the failure of a lookup that cannot be answered into no keys.
+pub(super) fn or_none(keys: Result<BTreeSet<Vec<u8>>, Error>) -> Result<BTreeSet<Vec<u8>>, Error> {
+    match keys {
+        Err(Error::Database { source, .. })
+            if is_unanswerable(&source)
+                || sql_state(&source).as_deref() == Some(codes::LOCK_NOT_AVAILABLE) =>
+        {
+            tracing::debug!(error = %source, "cannot determine the row that a duplicate collides with");
+            Ok(BTreeSet::new())
         }
-        match with_catalog_timeout(self.branch.lock_wait(), self.duplicate_keys(duplicate)).await {
-            Err(Error::Database { source, .. })
-                if is_unanswerable(&source)
-                    || sql_state(&source).as_deref() == Some(codes::LOCK_NOT_AVAILABLE) =>
-            {
-                tracing::debug!(error = %source, "cannot determine the row that a duplicate collides with");
-            }
-            keys => self.unconfirmed.extend(keys?),
-        }
-        Ok(())
+        keys => keys,
+    }
+}
+
+impl<'a> Duplicate<'a> {
+    pub(super) fn of(error: &'a sqlx::Error) -> Option<Self> {
+        let error = error
+            .as_database_error()?
+            .try_downcast_ref::<PgDatabaseError>()?;
+        (error.code() == codes::UNIQUE_VIOLATION).then_some(Self {
+            schema: error.schema()?,
+            index: error.constraint()?,
+            detail: error.detail().unwrap_or_default(),
+        })
     }
 
-    async fn duplicate_keys(&mut self, duplicate: Duplicate<'_>) -> Result<Keys, Error> {
-        let pool = self.proxied.pool.sqlx_pool();
-        let run_query = |sql: String| {
-            sqlx::raw_sql(AssertSqlSafe(format!("{SHORT_LOCK_TIMEOUT}; {sql}"))).fetch_all(pool)
+    /// The violated index, if its table has the capture.
+    pub(super) async fn index(&self, connections: &PgPool) -> Result<Option<Index>, Error> {
+        let name = literal(&quote_qualified(self.schema, self.index));
+        let rows = query(connections, INDEX.replace("$1", &name)).await;
+        let Some(row) = rows.map_err(looking_up)?.pop() else {
+            return Ok(None);
         };
-        let index = literal(&quote_qualified(duplicate.schema, duplicate.index));
-        let index = run_query(INDEX.replace("$1", &index)).await;
-        let Some(index) = index.map_err(looking_up)?.pop() else {
-            return Ok(Keys::new());
+        let (table_id, is_primary, condition, columns) =
+            FromRow::from_row(&row).map_err(looking_up)?;
+        Ok(Some(Index {
+            table_id,
+            is_primary,
+            condition,
+            columns,
+        }))
+    }
+
+    /// The lock keys of the row with which the statement has collided.
+    pub(super) async fn keys(
+        &self,
+        connections: &PgPool,
+        Index {
+            is_primary,
+            condition,
+            columns,
+            ..
+        }: Index,
+        table: &Table,
+    ) -> Result<BTreeSet<Vec<u8>>, Error> {
+        let mut keys = BTreeSet::new();
+        let Some(values) = values_in(self.detail, &columns) else {
+            return Ok(keys);
         };
-        let (id, is_primary, condition, columns): (String, bool, String, Vec<String>) =
-            FromRow::from_row(&index).map_err(looking_up)?;
-        let values = values_in(duplicate.detail, &columns);
-        let (Some(info), Some(values)) = (self.lockable_table(&id).await?, values) else {
-            return Ok(Keys::new());
-        };
-        let (table, mut keys) = (&*info.table, Keys::new());
         for same in conditions(&columns, values) {
-            let found = run_query(in_hex(&format!(
-                "SELECT {} FROM {} accede_found WHERE ({condition}) AND {same}",
-                image_of(table, "accede_found", "accede_found.tableoid"),
-                quote_qualified(&table.schema, &table.name)
-            )));
+            let found = query(
+                connections,
+                in_hex(&format!(
+                    "SELECT {} FROM {} accede_found WHERE ({condition}) AND {same}",
+                    image_of(table, "accede_found", "accede_found.tableoid"),
+                    quote_qualified(&table.schema, &table.name)
+                )),
+            );
             let found = match found.await {
                 Err(error) if is_unanswerable(&error) => continue,
                 found => found.map_err(looking_up)?,
@@ -107,7 +147,7 @@ impl Local<'_> {
                 keys.extend(all);
             }
         }
-        // No conflicting row is visible: it is the client's own, or was removed a moment ago,
+        // No conflicting row is visible: it is the transaction's own, or was removed a moment ago,
         // perhaps by an undo. Fall back to the key of the whole table.
         if keys.is_empty() {
             keys.insert(lock_key::of_table(table));
