@@ -9,6 +9,7 @@ mod marks;
 mod migration;
 pub(super) mod records;
 pub(super) mod rows;
+mod skipping;
 pub(super) mod statement;
 mod transaction;
 

@@ -15,7 +15,7 @@ use crate::{
         codec::UndoTable,
         image::RowImage,
         skip_locked::{Filters, Syntax, tables},
-        statement::LockedTable,
+        statement::{LockedTable, TableName},
     },
     limits,
 };
@@ -36,11 +36,20 @@ impl AtPool {
         Ok((!conditions.is_empty()).then_some(Filters { syntax, conditions }))
     }
 
+    /// Whether a table is in another database, which no branch of this pool can have written.
+    pub(super) fn is_elsewhere(&self, table: &TableName) -> bool {
+        let mut schema = table.schema.iter();
+        schema.any(|name| !name.eq_ignore_ascii_case(self.database()))
+    }
+
     async fn skip_condition(
         &self,
         locked: &LockedTable,
         xid: Option<Xid>,
     ) -> Result<Option<String>, sqlx::Error> {
+        if self.is_elsewhere(&locked.table) {
+            return Ok(None);
+        }
         let name = std::slice::from_ref(&locked.table.name);
         let listing = self.list_open_records_of(name).await?;
         let mut written: Vec<(i64, &UndoTable)> = Vec::new();

@@ -147,6 +147,10 @@ impl Session<'_> {
         work.is_in_transaction |= self.remnants.has_locked_tables;
         let mut ordinary = Ordinary::new(work, is_readable);
         let is_open = self.is_open().await?;
+        if is_readable && skips_locked(&sql) {
+            let rewritten = lend!(self, loan => loan.skipping_undecided(&mut ordinary));
+            request.rewritten = self.settle(rewritten, is_open).await?;
+        }
         // START TRANSACTION would unlock the tables, which keep branches out by themselves.
         let is_wrapped = known.is_atomic && !is_open && !self.remnants.has_locked_tables;
         if is_wrapped {

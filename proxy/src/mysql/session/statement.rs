@@ -39,6 +39,8 @@ pub(super) struct Request {
     pub(super) added: u16,
     /// The server has received the command.
     pub(super) is_sent: bool,
+    /// The text that the server gets instead of the client's.
+    pub(super) rewritten: Option<String>,
 }
 
 impl Request {
@@ -49,6 +51,7 @@ impl Request {
             id: None,
             added: 0,
             is_sent: false,
+            rewritten: None,
         }
     }
 
@@ -161,7 +164,13 @@ impl Session<'_> {
 
     pub(super) async fn send_request(&mut self, request: &mut Request) -> Result<Shape, Failure> {
         self.note_snapshot(request).await?;
-        let substitute = std::mem::take(&mut self.row_count).substitute(&request.sql)?;
+        let rewritten = request.rewritten.take();
+        let sql = rewritten
+            .as_ref()
+            .map_or(&request.sql[..], String::as_bytes);
+        let substitute = std::mem::take(&mut self.row_count)
+            .substitute(sql)?
+            .or(rewritten);
         if let (Some(lender), None) = (&mut self.lender, self.scope.xid()) {
             lender.loan.distrust_settings();
         }

@@ -38,6 +38,8 @@ pub struct Ordinary<'a> {
     rows: Rows,
     /// The records that were open before the rows were searched, if they were listed.
     pub(in crate::mariadb) earlier: Option<Listing>,
+    /// The records whose rows the statement [skips](Self::skip_undecided).
+    pub(super) skipped: Listing,
 }
 
 impl<'a> Ordinary<'a> {
@@ -51,6 +53,7 @@ impl<'a> Ordinary<'a> {
             outline: None,
             rows: Rows::default(),
             earlier: None,
+            skipped: Listing::default(),
         }
     }
 
@@ -124,7 +127,10 @@ impl<'a> Ordinary<'a> {
         }
         let any_rows = self.read_outline(pool).await?.footprint(&Rows::default());
         let outline = self.outline.as_ref().expect("it has just been read");
-        let all = listing.values().cloned().collect();
+        let met = listing
+            .iter()
+            .filter(|(id, _)| !self.skipped.contains_key(id));
+        let all = met.map(|(_, record)| Arc::clone(record)).collect();
         conflicts
             .add(pool, &outline.footprint(&self.rows), all)
             .await?;

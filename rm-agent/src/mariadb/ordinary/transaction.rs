@@ -39,7 +39,11 @@ pub(super) fn work(sql: &str) -> Work<'_> {
 }
 
 impl AtPool {
-    async fn outline(&self, sql: &str, is_readable: bool) -> Result<Outline, sqlx::Error> {
+    pub(super) async fn outline(
+        &self,
+        sql: &str,
+        is_readable: bool,
+    ) -> Result<Outline, sqlx::Error> {
         let outline = self.undos().read(|connection| {
             let (planner, sql) = (Arc::clone(self.planner()), sql.to_owned());
             Box::pin(async move { Ok(planner.outline(&sql, is_readable, connection).await?) })
@@ -159,11 +163,14 @@ impl AtConnection {
         }
         let (pool, connection) = (&self.pool, self.pooled.get());
         let mut ordinary = Ordinary::with_outline(work(sql), outline);
+        let filtered = statement
+            .clone()
+            .filtered(ordinary.skip_undecided(pool).await?);
         if ordinary.is_contended(pool).await? {
             ordinary.find_rows((pool, connection), statement).await?;
             ordinary.wait_with_locks(pool).await?;
         }
-        let steps = connection.fetch_many(statement.clone()).try_collect().await;
+        let steps = connection.fetch_many(filtered).try_collect().await;
         // A procedure may have written before its error.
         if steps.is_ok() || begins_with(sql, &["CALL"]) {
             ordinary.wait_with_locks(pool).await?;

@@ -96,7 +96,7 @@ impl Planner {
     }
 
     /// A table's metadata, if branches can write it.
-    async fn plain_table(
+    pub(in crate::mariadb) async fn plain_table(
         &self,
         name: &TableName,
         connection: &mut MySqlConnection,

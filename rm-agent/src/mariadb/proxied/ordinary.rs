@@ -27,6 +27,18 @@ impl Loan {
         ordinary.may_meet_undecided(&self.pool).await
     }
 
+    /// The text to run instead of a query with SKIP LOCKED, so that it passes over undecided rows.
+    ///
+    /// # Errors
+    /// If the agent's own connection fails.
+    pub async fn skipping_undecided(
+        &self,
+        ordinary: &mut Ordinary<'_>,
+    ) -> Result<Option<String>, sqlx::Error> {
+        let filters = ordinary.skip_undecided(&self.pool).await?;
+        Ok(filters.map(|filters| filters.apply(ordinary.work.sql)))
+    }
+
     /// Waits for the undecided rows that the statement may touch. If it is a write that commits by
     /// itself, the proxy must have started a transaction for it.
     ///

@@ -84,3 +84,14 @@ async fn undecided_job_that_the_listing_has_missed_is_dropped_from_the_result() 
     let more = NEXT.replace("LIMIT ?", "LIMIT ?, 2");
     assert_eq!(take(&mut tx, &more).await, [3]);
 }
+
+#[tokio::test]
+async fn ordinary_query_into_a_variable_skips_undecided_rows() {
+    let f = with_undecided_jobs().await;
+    let mut tx = crate::local(f.pool.begin()).await.expect("begins");
+    take(&mut tx, &NEXT.replacen(" FROM", " INTO @next FROM", 1)).await;
+    assert_eq!(
+        take(&mut tx, "SELECT id FROM job WHERE id = @next * ?").await,
+        [3]
+    );
+}

@@ -31,3 +31,29 @@ async fn workers_claim_the_next_decided_row_with_and_without_an_xid() -> Result<
     assert_eq!(worker.value(NEXT).await?, "1");
     Ok(())
 }
+
+#[tokio::test]
+async fn ordinary_query_that_the_agent_cannot_plan_skips_too() -> Result<()> {
+    let f = Fixture::new(&["--lock-wait", "1s"]).await?;
+    let (owner, mut worker) = (f.undecided().await?, f.client_in("local").await?);
+    let into = NEXT.replace(" FROM", " INTO @next FROM");
+    worker.ok(&[&into]).await?;
+    assert_eq!(worker.value("SELECT @next").await?, "2");
+    assert_eq!(worker.value(&format!("({NEXT})")).await?, "2");
+    worker.ok(&["SET @next = 0", "BEGIN"]).await?;
+    let prepared = worker.prepare(&into.replace("> 0", "> ?")).await?;
+    worker.execute(prepared, &[integer(0)], true).await?;
+    assert_eq!(worker.value("SELECT @next").await?, "2");
+    worker
+        .ok(&["COMMIT", "CREATE VIEW shelf AS SELECT * FROM stock"])
+        .await?;
+
+    // The filter knows nothing of a view's table.
+    worker
+        .fails(&into.replace("FROM stock", "FROM shelf"), 1180)
+        .await?;
+    f.commit(owner).await?;
+    worker.ok(&[&into]).await?;
+    assert_eq!(worker.value("SELECT @next").await?, "1");
+    Ok(())
+}
