@@ -85,7 +85,8 @@ impl Unfinished {
     ///
     /// A frozen row may have an id that is not assigned yet, for which the server would raise an error.
     /// Another transaction's row from beyond the statement's snapshot is seen only once the statement has
-    /// locked it, so an unlocked one needs no question.
+    /// locked it. So a row needs no question if its `xmax` is empty, or too old for this transaction's lock
+    /// and no multixact.
     fn exclude(&self, reference: &str) -> String {
         let (next, running) = (self.next, undone::array(self.running.iter().copied()));
         // A row has only the lower 32 bits of an id. Take the nearest id that has them.
@@ -97,7 +98,8 @@ impl Unfinished {
         format!(
             "CASE WHEN NOT ({id} = ANY ('{running}'::int8[]) OR {id} BETWEEN {next} AND {}) THEN true \
              WHEN {id} >= pg_catalog.pg_snapshot_xmax(pg_catalog.pg_current_snapshot())::text::int8 \
-               AND {reference}.xmax = '0' THEN true \
+               AND ({reference}.xmax = '0' OR pg_catalog.age({reference}.xmax) > 0 \
+                 AND pg_catalog.mxid_age({reference}.xmax) <= 0) THEN true \
              ELSE pg_catalog.pg_xact_status({id}::text::xid8) = 'in progress' END",
             next + FUTURE_TRANSACTION_IDS
         )
