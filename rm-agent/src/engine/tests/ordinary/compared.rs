@@ -151,7 +151,11 @@ fn code(error: &sqlx::Error) -> String {
 
 fn statement<DB: TestDatabase>(sql: &str, is_prepared: bool) -> Statement<DB> {
     let text = AssertSqlSafe(sql.to_owned()).into_sql_str();
-    let taken = if is_prepared && !sql.contains("; INSERT") {
+    // MySQL cannot prepare the statements that begin a transaction or use a savepoint.
+    let is_control =
+        sql.starts_with("START") || sql.starts_with("BEGIN") || sql.contains("SAVEPOINT");
+    let needs_text = sql.contains("; INSERT") || is_control && DB::ON == On::MariaDb;
+    let taken = if is_prepared && !needs_text {
         Statement::take(sqlx::query::<DB>(text))
     } else {
         Statement::take(sqlx::raw_sql(text))
