@@ -10,6 +10,7 @@ use crate::{
         statement::TableName,
     },
     engine::transaction::keywords::begins_with,
+    limits,
     mariadb::AtPool,
 };
 
@@ -23,9 +24,29 @@ impl Ordinary<'_> {
         if !pool.only_skips(self.work.sql).await? {
             return Ok(None);
         }
-        self.skipped = self.list_open_records(pool).await?;
+        let listing = self.list_open_records(pool).await?;
+        let tables = listing.values().flat_map(|record| record.tables());
+        // Beyond that number, the filters let rows through.
+        if tables.map(|table| table.rows.len()).sum::<usize>() <= limits::MAX_SKIPPED_ROWS {
+            self.skipped = listing;
+        }
         pool.skip_filters(self.work.sql, None).await
     }
+}
+
+/// The text in lowercase, with FOR SHARE in the place of each FOR UPDATE that precedes SKIP LOCKED.
+fn with_shared_skips(sql: &str) -> String {
+    let mut text = sql.to_lowercase();
+    let places = Vec::from_iter(
+        text.rmatch_indices("update")
+            .map(|(at, word)| at..at + word.len()),
+    );
+    for place in places {
+        if text[place.end..].split_whitespace().next() == Some("skip") {
+            text.replace_range(place, "share");
+        }
+    }
+    text
 }
 
 impl AtPool {
@@ -47,10 +68,8 @@ impl AtPool {
                 return Ok(false);
             }
         }
-        // Without that word, the outline has only what the query's functions write.
-        let outline = self
-            .outline(&sql.to_lowercase().replace("update", "share"), false)
-            .await?;
+        // Then the outline has only what the query's functions write, and what it locks without skipping.
+        let outline = self.outline(&with_shared_skips(sql), false).await?;
         Ok(outline.footprint(&Rows::default()).is_empty())
     }
 

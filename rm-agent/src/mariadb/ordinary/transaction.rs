@@ -147,8 +147,7 @@ impl AtConnection {
         Ok(Some(SAVEPOINT))
     }
 
-    /// Runs a statement unchanged, between two waits for the rows that it may touch. Returns `None` if it
-    /// touches none.
+    /// Runs a statement between two waits for the rows that it may touch. Returns `None` if it touches none.
     pub(in crate::mariadb) async fn run_unplanned(
         &mut self,
         statement: &Statement,

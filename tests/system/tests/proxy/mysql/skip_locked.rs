@@ -52,6 +52,19 @@ async fn ordinary_query_that_the_agent_cannot_plan_skips_too() -> Result<()> {
     worker
         .fails(&into.replace("FROM stock", "FROM shelf"), 1180)
         .await?;
+    // Nor does it cover a second locking read, or a function's writes.
+    let union = format!("({NEXT}) UNION (SELECT id FROM stock WHERE id = 1 FOR UPDATE)");
+    worker.fails(&union, 1180).await?;
+    worker
+        .ok(&[
+            "CREATE TABLE job (id int PRIMARY KEY)",
+            "INSERT INTO job VALUES (1)",
+            "CREATE FUNCTION update_stock() RETURNS int DETERMINISTIC
+             BEGIN DELETE FROM stock WHERE id = 1; RETURN 1; END",
+        ])
+        .await?;
+    let call = "SELECT update_stock() INTO @next FROM job FOR UPDATE SKIP LOCKED";
+    worker.fails(call, 1180).await?;
     f.commit(owner).await?;
     worker.ok(&[&into]).await?;
     assert_eq!(worker.value("SELECT @next").await?, "1");
