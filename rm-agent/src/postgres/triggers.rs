@@ -109,7 +109,11 @@ impl Trigger {
     pub(super) fn may_assign(&self, column: &str) -> bool {
         let is_argument = || self.definition.contains(&format!("'{column}'"));
         let in_body = || Words::of(&self.source).is_none_or(|body| body.may_assign(column));
-        self.events & (BEFORE_ROW | UPDATE) == BEFORE_ROW | UPDATE && (is_argument() || in_body())
+        self.precedes_update() && (is_argument() || in_body())
+    }
+
+    fn precedes_update(&self) -> bool {
+        self.events & (BEFORE_ROW | UPDATE) == BEFORE_ROW | UPDATE
     }
 
     /// Like [`may_assign`](Self::may_assign), but it also considers that the function may be in
@@ -123,8 +127,7 @@ impl Trigger {
         let is_unclear = returns_other
             || self.writes != Writes::Nothing
             || source.contains(&column.to_lowercase());
-        self.may_assign(column)
-            || self.events & (BEFORE_ROW | UPDATE) == BEFORE_ROW | UPDATE && is_unclear
+        self.may_assign(column) || self.precedes_update() && is_unclear
     }
 
     /// The columns that the trigger sets to the current time or a new version number on every
