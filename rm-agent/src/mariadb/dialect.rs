@@ -272,9 +272,9 @@ impl Dialect for MySql {
     fn before_migration<'c>(
         connection: &'c mut AtConnection,
         migration: &'c Migration,
-        _: bool,
+        is_alone: bool,
     ) -> BoxFuture<'c, Result<(), sqlx::Error>> {
-        let has_locks = connection.pooled.session().is_manual;
+        let has_locks = !is_alone || connection.pooled.session().is_manual;
         Box::pin(connection.pool.before_migration(migration, has_locks))
     }
 

@@ -27,9 +27,8 @@ use crate::{
 /// What the commit of a transaction with a migration needs to know.
 #[derive(Clone, Debug)]
 pub(super) struct Migrating {
-    reach: Reach,
-    /// The names in its statements.
-    names: Vec<String>,
+    /// All its statements together.
+    migration: Migration,
     /// A snapshot from before its first statement.
     since: Option<Snapshot>,
 }
@@ -37,7 +36,7 @@ pub(super) struct Migrating {
 impl Migrating {
     /// A migration that only extends its tables commits unchecked, so that it can run under load.
     pub(super) fn needs_check(&self) -> bool {
-        self.reach > Reach::Extends
+        self.migration.reach > Reach::Extends
     }
 }
 
@@ -45,6 +44,34 @@ impl Migrating {
 fn is_named(alias: &str, names: &[String]) -> String {
     let names = Vec::from_iter(names.iter().map(|name| literal(name))).join(", ");
     format!("{alias}.relname = ANY (ARRAY[{names}]::name[])")
+}
+
+/// The SQL condition that a migration has changed or copied the table `c`, whose partition root is `root`.
+/// Its session's locks `l` meet `own`.
+fn is_migrated(migration: &Migration, own: &str) -> String {
+    let has_lock = |mode: &str| {
+        format!(
+            "c.oid IN (SELECT l.relation FROM pg_catalog.pg_locks l WHERE {own} AND l.mode LIKE '{mode}')"
+        )
+    };
+    if migration.reach == Reach::Copies {
+        return has_lock("%");
+    }
+    // Adding a foreign key takes the weaker lock on both of its tables, and dropping one takes the
+    // stronger lock. Neither touches the rows of the referenced table.
+    let (weaker, stronger) = (
+        has_lock("ShareRowExclusiveLock"),
+        has_lock("AccessExclusiveLock"),
+    );
+    let [named, named_root, named_child] =
+        ["c", "root", "child"].map(|it| is_named(it, &migration.names));
+    format!(
+        "CASE WHEN {} OR {named} OR {named_root} THEN {weaker} OR {stronger} \
+         ELSE {stronger} AND NOT EXISTS ( \
+           SELECT FROM pg_catalog.pg_class child JOIN pg_catalog.pg_constraint k ON k.conrelid = child.oid \
+           WHERE {named_child} AND k.confrelid = root.oid) END",
+        migration.goes_further
+    )
 }
 
 /// Has a row for each session that has waited a while for a lock of the session `backend`.
@@ -64,25 +91,22 @@ impl AtPool {
     pub(super) async fn before_migration(
         &self,
         branch: &Branch,
-        Migration { reach, names }: &Migration,
+        migration: &Migration,
         earlier: Option<Migrating>,
         backend: Option<i32>,
     ) -> Result<Migrating, Error> {
         if let Some(earlier) = earlier {
-            let reach = earlier.reach.max(*reach);
-            let names = [&earlier.names[..], names].concat();
             return Ok(Migrating {
-                reach,
-                names,
+                migration: earlier.migration.and(migration.clone()),
                 ..earlier
             });
         }
-        let tables = self.migrated_tables(&is_named("c", names), "true").await?;
+        let named = is_named("c", &migration.names);
+        let tables = self.migrated_tables(&named, "true").await?;
         self.wait_for_migrated(branch, &tables, backend).await?;
         let rows = self.read_undo_log(undone::SNAPSHOT.to_owned()).await?;
         Ok(Migrating {
-            reach: *reach,
-            names: names.clone(),
+            migration: migration.clone(),
             since: rows.first().and_then(undone::snapshot_in),
         })
     }
@@ -94,19 +118,10 @@ impl AtPool {
         migrating: &Migrating,
         backend: i32,
     ) -> Result<(), Error> {
-        let (own, copies) = (
-            format!("l.pid = {backend}"),
-            migrating.reach == Reach::Copies,
-        );
-        // Dropping a foreign key also locks the table that it references, but leaves its rows alone.
-        let locked = format!(
-            "c.oid IN (SELECT l.relation FROM pg_catalog.pg_locks l WHERE {own} \
-               AND ({copies} OR l.mode = 'AccessExclusiveLock')) \
-             AND ({copies} OR {} OR NOT EXISTS ( \
-               SELECT FROM pg_catalog.pg_class child JOIN pg_catalog.pg_constraint k ON k.conrelid = child.oid \
-               WHERE {} AND k.confrelid = root.oid))",
-            is_named("root", &migrating.names),
-            is_named("child", &migrating.names)
+        let (own, migration) = (format!("l.pid = {backend}"), &migrating.migration);
+        let (locked, copies) = (
+            is_migrated(migration, &own),
+            migration.reach == Reach::Copies,
         );
         let tables = self.migrated_tables(&locked, &own).await?;
         self.wait_for_migrated(branch, &tables, Some(backend))
@@ -144,8 +159,9 @@ impl AtPool {
         undecided::wait(branch, Unknown::Migrated(tables), run).await
     }
 
-    /// The hashes by which undo records list the tables `c` that meet `condition`, or their partition `root`. There are none if a
-    /// lock `l` that meets `own` keeps the records from being read, as when a test empties all tables.
+    /// The hashes by which undo records list the tables `c` that meet `condition`, or their partition
+    /// `root`. There are none if a lock `l` that meets `own` keeps the records from being read, as when a
+    /// test empties all tables.
     async fn migrated_tables(&self, condition: &str, own: &str) -> Result<Vec<i64>, Error> {
         let query = format!(
             "SELECT DISTINCT n.nspname::text, root.relname::text FROM pg_catalog.pg_class c

@@ -21,6 +21,8 @@ pub struct Migration {
     pub reach: Reach,
     /// The names of its tables, as far as the text shows them, and perhaps other words.
     pub names: Vec<String>,
+    /// Whether it may also change the rows of tables that it does not name.
+    pub goes_further: bool,
 }
 
 /// The first words of the statements that change tables.
@@ -50,28 +52,51 @@ fn with_executable_comments_opened(sql: &str) -> Cow<'_, str> {
 }
 
 impl Migration {
-    /// A test fixture or a restore that also empties `undo_log` leaves nothing to undo, and does not count.
+    /// A test fixture or a restore that also empties or drops `undo_log` leaves nothing to undo, and does
+    /// not count. Neither do other changes of that table.
     pub fn of(sql: &str, syntax: Syntax) -> Option<Self> {
         let sql = match syntax {
             Syntax::Postgres => sql.into(),
             Syntax::MySql => with_executable_comments_opened(sql),
         };
-        let found = match Text::of(&sql, syntax) {
+        match Text::of(&sql, syntax) {
             Some(text) => Self::of_tokens(&text),
-            None => Self::of_unreadable(&sql),
-        };
-        found.filter(|it| it.names.iter().all(|name| name != "undo_log"))
+            None => Self::of_unreadable(&sql).filter(|it| !it.names_undo_log()),
+        }
+    }
+
+    /// What this migration and another do together.
+    #[must_use]
+    pub fn and(mut self, other: Self) -> Self {
+        self.reach = self.reach.max(other.reach);
+        self.names.extend(other.names);
+        self.goes_further |= other.goes_further;
+        self
+    }
+
+    fn names_undo_log(&self) -> bool {
+        self.names.iter().any(|name| name == "undo_log")
     }
 
     fn of_tokens(text: &Text<'_>) -> Option<Self> {
-        let statements = text.parts(text.indexes(), ';').into_iter();
-        let found = statements.filter_map(|statement| text.migration(statement));
-        let (reaches, places): (Vec<_>, Vec<_>) = found.unzip();
-        let names = places.into_iter().flatten().filter_map(|it| text.name(it));
-        Some(Self {
-            reach: reaches.into_iter().max()?,
-            names: names.map(Cow::into_owned).collect(),
-        })
+        let mut found = Vec::new();
+        for statement in text.parts(text.indexes(), ';') {
+            let Some((reach, places)) = text.migration(statement.clone()) else {
+                continue;
+            };
+            let names = places.filter_map(|it| text.name(it));
+            let migration = Self {
+                reach,
+                names: names.map(Cow::into_owned).collect(),
+                goes_further: text.goes_further(&statement),
+            };
+            if !migration.names_undo_log() || reach == Reach::Copies {
+                found.push(migration);
+            } else if text.is(statement.start, &["drop", "truncate"]) {
+                return None;
+            }
+        }
+        found.into_iter().reduce(Self::and)
     }
 
     /// For a text that the lexer refuses, such as one with the quotes of SQLite.
@@ -81,6 +106,7 @@ impl Migration {
         is_ddl.then_some(Self {
             reach: Reach::Changes,
             names,
+            goes_further: true,
         })
     }
 }
@@ -97,6 +123,13 @@ impl Text<'_> {
 
     fn first(&self, mut range: Range<usize>, words: &[&str]) -> Option<usize> {
         range.find(|&it| self.is(it, words))
+    }
+
+    /// See [`Migration::goes_further`]. The CASCADE of DROP TABLE removes only views and foreign keys.
+    fn goes_further(&self, &Range { start, end }: &Range<usize>) -> bool {
+        self.is(start, &["do"])
+            || self.is(start, &["drop"]) && !self.is(start + 1, &["table"])
+            || self.is(start, &["truncate"]) && self.is(end - 1, &["cascade"])
     }
 
     /// What one statement does, and the tokens that may name its tables.
@@ -246,6 +279,12 @@ mod tests {
                 Changes,
             ),
             (MySql, "/*!40000 DROP TABLE job */", Changes),
+            (
+                Postgres,
+                "ALTER TABLE undo_log ADD a int; DROP TABLE job",
+                Changes,
+            ),
+            (MySql, "CREATE TABLE a SELECT * FROM job, undo_log", Copies),
         ] {
             let migration = Migration::of(sql, syntax).expect(sql);
             assert_eq!(migration.reach, reach, "{sql}");
@@ -276,6 +315,7 @@ mod tests {
             (MySql, "DROP TEMPORARY TABLE job"),
             (MySql, "/*!40000 ALTER TABLE `job` DISABLE KEYS */"),
             (Postgres, "TRUNCATE job, undo_log"),
+            (Postgres, "ALTER TABLE undo_log ADD a int"),
         ] {
             assert_eq!(Migration::of(sql, syntax), None, "{sql}");
         }

@@ -21,7 +21,7 @@ impl AtPool {
     /// A session that `has_locks` gives way to a writer that may need them.
     pub(in crate::mariadb) async fn before_migration(
         &self,
-        Migration { reach, names }: &Migration,
+        Migration { reach, names, .. }: &Migration,
         has_locks: bool,
     ) -> Result<(), sqlx::Error> {
         let (text, mut outline) = (format!("INSERT {}", names.join(" ")), Outline::default());

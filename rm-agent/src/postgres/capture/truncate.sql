@@ -25,14 +25,17 @@ BEGIN
       EXECUTE format('SELECT EXISTS (SELECT FROM %s.undo_log WHERE log_status = 0 AND $1 = ANY (row_keys))', log.place)
       INTO is_undecided USING log.key;
     ELSE
-      RAISE feature_not_supported USING
-        MESSAGE = format('accede: above READ COMMITTED, this role cannot tell whether %s has undecided rows', home),
-        HINT = 'Run the TRUNCATE at READ COMMITTED.';
+      is_undecided := NULL;
     END IF;
     -- A test fixture that empties undo_log too leaves nothing to undo.
-    IF is_undecided AND NOT EXISTS (
+    IF is_undecided IS NOT FALSE AND NOT EXISTS (
       SELECT FROM pg_locks WHERE pid = pg_backend_pid() AND relation = log.oid AND mode = 'AccessExclusiveLock')
     THEN
+      IF is_undecided IS NULL THEN
+        RAISE feature_not_supported USING
+          MESSAGE = format('accede: above READ COMMITTED, this role cannot tell whether %s has undecided rows', home),
+          HINT = 'Run the TRUNCATE at READ COMMITTED.';
+      END IF;
       RETURN true;
     END IF;
   END LOOP;

@@ -214,7 +214,9 @@ async fn migration_waits_for_the_rollback_of_its_table() -> Result<()> {
 #[tokio::test]
 async fn commit_of_a_migration_waits_for_later_writers_and_gives_way_to_their_undo() -> Result<()> {
     let (f, proxy) = start(&format!(
-        "{ACCOUNT}; CREATE VIEW rich AS SELECT * FROM account"
+        "{ACCOUNT}; CREATE VIEW rich AS SELECT * FROM account;
+         CREATE TABLE owner AS SELECT id FROM account; ALTER TABLE owner ADD PRIMARY KEY (id);
+         CREATE TABLE card (id int PRIMARY KEY, account int REFERENCES account)"
     ))
     .await?;
     let mut tool = proxy.marked_client().await?;
@@ -222,6 +224,8 @@ async fn commit_of_a_migration_waits_for_later_writers_and_gives_way_to_their_un
         "ALTER TABLE account RENAME TO former",
         "DO $$ BEGIN DROP TABLE account CASCADE; END $$",
         "CREATE TABLE copy AS SELECT * FROM rich",
+        "ALTER TABLE account ADD FOREIGN KEY (id) REFERENCES owner",
+        "ALTER TABLE card ADD a int; DO $$ BEGIN ALTER TABLE account ADD CHECK (balance > 5); END $$",
     ] {
         // Only the first migration of a transaction waits in advance.
         tool.ok(&[
