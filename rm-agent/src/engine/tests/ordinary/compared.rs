@@ -154,7 +154,8 @@ fn statement<DB: TestDatabase>(sql: &str, is_prepared: bool) -> Statement<DB> {
     // MySQL cannot prepare the statements that begin a transaction or use a savepoint.
     let is_control =
         sql.starts_with("START") || sql.starts_with("BEGIN") || sql.contains("SAVEPOINT");
-    let needs_text = sql.contains("; INSERT") || is_control && DB::ON == On::MariaDb;
+    let is_mysql = DB::ON == On::MariaDb && accede_test_servers::mariadb::is_mysql();
+    let needs_text = sql.contains("; INSERT") || is_control && is_mysql;
     let taken = if is_prepared && !needs_text {
         Statement::take(sqlx::query::<DB>(text))
     } else {
