@@ -15,6 +15,8 @@ mod transaction;
 
 use std::{collections::BTreeSet, sync::Arc, time::Instant};
 
+use tokio::time::sleep;
+
 use self::{footprint::Footprint, records::OpenRecord};
 use super::AtPool;
 use crate::{
@@ -22,7 +24,7 @@ use crate::{
     context::Kind,
     error::Error,
     limits,
-    registrar::{LockKey, RowCheck},
+    registrar::{LockKey, RefusalCode, Refused, RowCheck},
 };
 
 /// The undecided branches that a statement must wait for.
@@ -31,6 +33,8 @@ pub(super) struct Conflicts {
     records: Vec<Arc<OpenRecord>>,
     /// One row lock of each branch.
     locks: BTreeSet<LockKey>,
+    /// The XIDs of the branches whose row locks are unknown.
+    without_lock: Vec<i64>,
     /// The statement is known to touch a row of one of them.
     pub(super) is_certain: bool,
 }
@@ -45,7 +49,11 @@ impl Conflicts {
     ) -> Result<(), sqlx::Error> {
         for record in records {
             if let Some(overlap) = record.overlap(pool, footprint).await? {
-                self.locks.insert(overlap.lock);
+                if let Some(lock) = overlap.lock {
+                    self.locks.insert(lock);
+                } else {
+                    self.without_lock.push(record.xid);
+                }
                 self.is_certain |= overlap.is_certain;
                 self.records.push(record);
             }
@@ -74,7 +82,25 @@ impl Conflicts {
                 refused
             })?;
         }
+        self.wait_without_lock(pool, deadline).await?;
         self.records.iter().for_each(|record| record.settle());
         Ok(())
+    }
+
+    async fn wait_without_lock(&self, pool: &AtPool, deadline: Instant) -> Result<(), Error> {
+        loop {
+            let undecided = pool.undecided_among(self.without_lock.clone(), None).await;
+            let Some(holder) = undecided.first() else {
+                return Ok(());
+            };
+            if clock::now() >= deadline {
+                let message = format!(
+                    "a table's primary key has changed while the global transaction {holder:016x} has \
+                     undecided rows in it; retry the statement once that transaction has ended"
+                );
+                return Err(Refused::new(RefusalCode::LockWaitTimedOut, message).into());
+            }
+            sleep(limits::BLOCKED_AGAIN).await;
+        }
     }
 }

@@ -20,6 +20,21 @@ use crate::{
     limits,
 };
 
+/// The conditions for the tables of one statement.
+#[derive(Default)]
+pub(super) struct Skipping {
+    conditions: Vec<(LockedTable, String)>,
+    /// They miss undecided rows, because those are too many or their table has got another key.
+    pub(super) has_gaps: bool,
+}
+
+impl Skipping {
+    pub(super) fn into_filters(self) -> Option<Filters> {
+        let (syntax, conditions) = (Syntax::MySql, self.conditions);
+        (!conditions.is_empty()).then_some(Filters { syntax, conditions })
+    }
+}
+
 impl AtPool {
     /// The filters for a statement that runs under `xid`, if it needs any.
     pub(super) async fn skip_filters(
@@ -27,13 +42,19 @@ impl AtPool {
         sql: &str,
         xid: Option<Xid>,
     ) -> Result<Option<Filters>, sqlx::Error> {
-        let (syntax, mut conditions) = (Syntax::MySql, Vec::new());
-        for locked in tables(sql, syntax) {
-            if let Some(condition) = Box::pin(self.skip_condition(&locked, xid)).await? {
-                conditions.push((locked, condition));
-            }
+        Ok(self.skipping(sql, xid).await?.into_filters())
+    }
+
+    pub(super) async fn skipping(
+        &self,
+        sql: &str,
+        xid: Option<Xid>,
+    ) -> Result<Skipping, sqlx::Error> {
+        let mut skipping = Skipping::default();
+        for locked in tables(sql, Syntax::MySql) {
+            Box::pin(self.add_skip_condition(&mut skipping, locked, xid)).await?;
         }
-        Ok((!conditions.is_empty()).then_some(Filters { syntax, conditions }))
+        Ok(skipping)
     }
 
     /// Whether a table is in another database, which no branch of this pool can have written.
@@ -42,13 +63,14 @@ impl AtPool {
         schema.any(|name| !name.eq_ignore_ascii_case(self.database()))
     }
 
-    async fn skip_condition(
+    async fn add_skip_condition(
         &self,
-        locked: &LockedTable,
+        skipping: &mut Skipping,
+        locked: LockedTable,
         xid: Option<Xid>,
-    ) -> Result<Option<String>, sqlx::Error> {
+    ) -> Result<(), sqlx::Error> {
         if self.is_elsewhere(&locked.table) {
-            return Ok(None);
+            return Ok(());
         }
         let name = std::slice::from_ref(&locked.table.name);
         let listing = self.list_open_records_of(name).await?;
@@ -59,7 +81,7 @@ impl AtPool {
         // Whether the server ignores the case of names shows only in the table's metadata.
         written.retain(|(_, undo)| undo.name.eq_ignore_ascii_case(&locked.table.name));
         if written.is_empty() {
-            return Ok(None);
+            return Ok(());
         }
         let info = self.undos().read(|connection| {
             let (planner, name) = (Arc::clone(self.planner()), locked.table.clone());
@@ -74,11 +96,16 @@ impl AtPool {
         let key = table.primary_key_only();
         let columns = Vec::from_iter(key.columns.iter().map(|column| &*column.name));
         let rows = keys(written.iter().map(|(_, undo)| *undo), &columns);
-        // Unlike NOT, this form cannot lead the server to another index, where it would lock more.
-        Ok((!rows.is_empty()).then(|| {
+        let changed = written.iter().flat_map(|(_, undo)| &undo.rows);
+        skipping.has_gaps |= rows.len() < changed.filter(|row| row.after.is_some()).count();
+        if !rows.is_empty() {
             let listed = RowKeys::of(&key, &rows).literal_condition(Some(&locked.reference));
-            format!("({listed}) IS NOT TRUE")
-        }))
+            // Unlike NOT, this form cannot lead the server to another index, where it would lock more.
+            skipping
+                .conditions
+                .push((locked, format!("({listed}) IS NOT TRUE")));
+        }
+        Ok(())
     }
 }
 

@@ -26,7 +26,8 @@ use crate::{
 
 /// A row of an undo record that a statement may touch.
 pub(super) struct Overlap {
-    pub(super) lock: LockKey,
+    /// `None` if its table has got another primary key since.
+    pub(super) lock: Option<LockKey>,
     /// The statement has that very key.
     pub(super) is_certain: bool,
 }
@@ -37,6 +38,8 @@ pub(super) struct Marks {
     keys: BTreeMap<Pattern, LockKey>,
     /// The indexes in which some row's key is unknown.
     unknown: BTreeMap<(Pattern, Unknown), LockKey>,
+    /// The record lacks a column of the table's primary key, so its rows and their locks are unknown.
+    has_other_key: bool,
 }
 
 /// Which keys an unknown one may be.
@@ -54,6 +57,12 @@ impl Marks {
         pattern: &Pattern,
         may_be_locked: impl Fn(&[u8]) -> bool,
     ) -> Option<Overlap> {
+        if self.has_other_key {
+            return Some(Overlap {
+                lock: None,
+                is_certain: false,
+            });
+        }
         let known = self
             .keys
             .range(pattern..)
@@ -68,7 +77,10 @@ impl Marks {
             Some((key, lock)) => (lock.clone(), key == pattern),
             None => (unknown.next()?.1.clone(), false),
         };
-        Some(Overlap { lock, is_certain })
+        Some(Overlap {
+            lock: Some(lock),
+            is_certain,
+        })
     }
 
     pub(super) async fn read(pool: &AtPool, undo: &UndoTable) -> Result<Self, sqlx::Error> {
@@ -85,6 +97,12 @@ impl Marks {
             info => keys_only(&info?.table),
         };
         let recorded = Recorded::new(&table, undo);
+        if table.key.iter().any(|&it| recorded.places[it].is_none()) {
+            return Ok(Self {
+                has_other_key: true,
+                ..Self::default()
+            });
+        }
         let current = recorded.read_current(pool).await?;
         let mut marks = Self::default();
         for row in &undo.rows {

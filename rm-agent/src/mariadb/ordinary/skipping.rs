@@ -10,7 +10,6 @@ use crate::{
         statement::TableName,
     },
     engine::transaction::keywords::begins_with,
-    limits,
     mariadb::AtPool,
 };
 
@@ -25,26 +24,22 @@ impl Ordinary<'_> {
             return Ok(None);
         }
         let listing = self.list_open_records(pool).await?;
-        let tables = listing.values().flat_map(|record| record.tables());
-        // Beyond that number, the filters let rows through.
-        if tables.map(|table| table.rows.len()).sum::<usize>() <= limits::MAX_SKIPPED_ROWS {
+        let skipping = pool.skipping(self.work.sql, None).await?;
+        if !skipping.has_gaps {
             self.skipped = listing;
         }
-        pool.skip_filters(self.work.sql, None).await
+        Ok(skipping.into_filters())
     }
 }
 
-/// The text in lowercase, with FOR SHARE in the place of each FOR UPDATE that precedes SKIP LOCKED.
+/// The text in lowercase, with each FOR UPDATE before SKIP LOCKED turned into FOR SHARE.
 fn with_shared_skips(sql: &str) -> String {
-    let mut text = sql.to_lowercase();
-    let places = Vec::from_iter(
-        text.rmatch_indices("update")
-            .map(|(at, word)| at..at + word.len()),
-    );
-    for place in places {
-        if text[place.end..].split_whitespace().next() == Some("skip") {
-            text.replace_range(place, "share");
-        }
+    let lowercase = sql.to_lowercase();
+    let mut parts = lowercase.split("update");
+    let mut text = parts.next().unwrap_or_default().to_owned();
+    for rest in parts {
+        let skips = rest.split_whitespace().next() == Some("skip");
+        text.extend([if skips { "share" } else { "update" }, rest]);
     }
     text
 }

@@ -95,3 +95,26 @@ async fn ordinary_query_into_a_variable_skips_undecided_rows() {
         [3]
     );
 }
+
+#[tokio::test]
+async fn query_into_a_variable_waits_for_rows_whose_key_column_was_renamed() {
+    let f = with_undecided_jobs().await;
+    f.execute("ALTER TABLE job CHANGE id number int").await;
+    f.pool.planner().forget();
+    let next = "SELECT number INTO @next FROM job ORDER BY number LIMIT 1 FOR UPDATE SKIP LOCKED";
+    let mut tx = crate::local(f.pool.begin()).await.expect("begins");
+    let taken = sqlx::query(next).execute(&mut tx).await;
+    let error = taken.expect_err("job 1 is undecided");
+    assert!(
+        error.to_string().contains("primary key has changed"),
+        "{error}"
+    );
+    drop(tx);
+
+    f.registrar.end(xid(1));
+    let mut tx = crate::local(f.pool.begin()).await.expect("begins");
+    sqlx::query(next)
+        .execute(&mut tx)
+        .await
+        .expect("all rows are decided");
+}
