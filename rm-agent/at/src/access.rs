@@ -1,6 +1,7 @@
 //! Tells from a statement's tokens, without the catalog, what it may read and which table it locks.
 
 mod migration;
+pub mod search;
 mod tables;
 mod written;
 

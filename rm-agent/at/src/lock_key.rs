@@ -212,6 +212,16 @@ pub fn start(schema: &str, table: &str, index: &str) -> Vec<u8> {
     key
 }
 
+/// The name of the table in a key, without its schema.
+pub fn table_name(key: &[u8]) -> Option<&str> {
+    fn name(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
+        let (length, rest) = bytes.split_first_chunk()?;
+        rest.split_at_checked(u32::from_be_bytes(*length) as usize)
+    }
+    let (_schema, rest) = name(key.get(1..)?)?;
+    str::from_utf8(name(rest)?.0).ok()
+}
+
 fn push_value(key: &mut Vec<u8>, of_type: ValueType, value: &Value) {
     let Some(value) = value else {
         key.push(NULL);

@@ -10,7 +10,7 @@ use sqlparser::dialect::MySqlDialect;
 
 use super::{Column, Given, Literal, Named, RowSelection, mysql::base, named, parse_counted};
 use crate::{
-    access::Syntax,
+    access::{Syntax, search::Sort},
     image::RowImage,
     limits::MAX_LOCK_VALUE_BYTES,
     lock_key::{start, value_key},
@@ -29,7 +29,7 @@ const VARCHAR: u32 = 1043;
 const UUID: u32 = 2950;
 
 /// A value as the client has sent it.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Parameter {
     /// NULL, or a value that is too long for a key.
     Unknown,
@@ -258,6 +258,31 @@ impl Parameter {
         }
     }
 
+    /// Bytes that are the same for all equal values of a column, if those can be told without the database.
+    pub fn normal_form(&self, sort: Sort) -> Option<Vec<u8>> {
+        // The type of a binary value is unknown, and a floating-point number has its high bits set.
+        let may_be_float = |bytes: &[u8]| bytes.len() >= 4 && !matches!(bytes[0], 0..0x20);
+        match (sort, self) {
+            (_, Self::Unknown) => None,
+            (Sort::Integer, Self::Binary(bytes)) if may_be_float(bytes) => None,
+            (Sort::Integer, _) => Some(self.integer()?.to_be_bytes().into()),
+            (Sort::Uuid, _) => Some(self.uuid()?.to_be_bytes().into()),
+            // The client's encoding may differ from the agent's.
+            (Sort::Text, _) if self.bytes().is_ascii() => Some(self.bytes().to_vec()),
+            _ => None,
+        }
+    }
+
+    fn uuid(&self) -> Option<u128> {
+        if let Self::Binary(bytes) = self
+            && let Ok(bytes) = bytes[..].try_into()
+        {
+            return Some(u128::from_be_bytes(bytes));
+        }
+        let digits = str::from_utf8(self.bytes()).ok()?.replace('-', "");
+        u128::from_str_radix(&digits, 16).ok()
+    }
+
     /// The value as row images have it, if its type is simple enough.
     fn stored(&self, column: &table::Column) -> Option<Vec<u8>> {
         if column.equality != Equality::Bytes {
@@ -268,10 +293,7 @@ impl Parameter {
                 (INT2, _) => i16::try_from(self.integer()?).ok()?.to_be_bytes().into(),
                 (INT4, _) => i32::try_from(self.integer()?).ok()?.to_be_bytes().into(),
                 (INT8, _) => i64::try_from(self.integer()?).ok()?.to_be_bytes().into(),
-                (UUID, _) if self.bytes().len() > 16 => {
-                    let digits = str::from_utf8(self.bytes()).ok()?.replace('-', "");
-                    u128::from_str_radix(&digits, 16).ok()?.to_be_bytes().into()
-                }
+                (UUID, _) if self.bytes().len() > 16 => self.uuid()?.to_be_bytes().into(),
                 (TEXT | VARCHAR | UUID, _) => self.bytes().to_vec(),
                 (_, Some(Class::Signed | Class::Unsigned))
                     if !column.type_name.contains("zerofill") =>
