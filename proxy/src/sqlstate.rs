@@ -135,8 +135,8 @@ pub(crate) fn for_client(error: &Error) -> ErrorResponse {
 /// after a commit.
 const ROLLED_BACK: &str = "is already decided: it rolls back";
 /// The refusal does not carry the reason, so this names the most common ones.
-const WHY_ROLLED_BACK: &str = ". It may have timed out; accede tx why XID shows the reason. If an \
-    earlier write has failed or was rolled back, that has caused it; put such a write in a savepoint";
+const WHY_ROLLED_BACK: &str = ". It may have timed out, or read a row that was then undone; accede tx why \
+    XID shows the reason. If an earlier write has failed or was rolled back, that has caused it; put such a write in a savepoint";
 
 /// Adds to an agent's error message why the global transaction may have rolled back.
 pub(crate) fn with_proxy_advice(mut message: String) -> String {

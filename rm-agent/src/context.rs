@@ -58,6 +58,13 @@ impl Kind {
         }
     }
 
+    /// The kind of a local transaction that a proxy's client runs.
+    pub(crate) fn of_client(xid: Option<accede_proto::Xid>) -> Self {
+        xid.map_or(Self::Checked(None), |xid| {
+            Self::Branch(TransactionContext::new(xid))
+        })
+    }
+
     /// The lock timeout for a transaction of this kind, which is at most the pool's.
     pub(crate) fn lock_wait_limit(self, of_pool: Duration) -> Duration {
         let limit = match self {

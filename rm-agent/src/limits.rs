@@ -79,6 +79,49 @@ pub(crate) const TURN_SILENCE: Duration = Duration::from_millis(400);
 /// How long a row's owner waits for a spare connection before its waiters must give up theirs.
 pub(crate) const SPARE_CONNECTION_WAIT: Duration = Duration::from_secs(2);
 
+/// How long a query, or any statement under an XID, waits for the undecided rows that match its search. It
+/// then goes on, and the global commit or the next ordinary write waits instead. So a lock outside the
+/// database causes no deadlock.
+pub const SEARCH_PATIENCE: Duration = Duration::from_secs(1);
+
+/// For how long the writes of ordinary work are checked against the undecided rows that it has read. A
+/// connection does not tell when its next request begins, so this should not be much longer than one takes.
+pub const DOUBTS_KEPT: Duration = Duration::from_secs(10);
+
+/// How often a statement that cannot be repeated waits for further writers before it runs.
+pub(crate) const SEARCH_ROUNDS: usize = 3;
+
+/// How often a query runs while rollbacks keep changing its result.
+pub(crate) const SEARCH_ATTEMPTS: usize = 10;
+
+/// How long a search waits for the catalog or a probe. It then waits for more writers instead.
+pub(crate) const SEARCH_LOOKUP: Duration = Duration::from_secs(2);
+
+/// How long it waits for the coordinator's list of writers, before it reads the undo records instead.
+pub(crate) const WRITERS_PATIENCE: Duration = Duration::from_millis(500);
+
+/// How much later than the time in its record an undo is assumed to have committed. This counts only
+/// while the coordinator cannot tell.
+pub(crate) const UNDO_COMMIT_SLACK: Duration = Duration::from_secs(1);
+
+/// A transaction that has written more rows of a table counts as matching each search of it.
+pub const MAX_COMPARED_ROWS: usize = 20_000;
+
+/// How many searches of a client's pipeline keep their values. Further runs of a statement match any row.
+pub(crate) const MAX_UNREVIEWED: usize = 1_000;
+
+/// How many probes of one pool run at a time. They share their connections with phase two.
+pub(crate) const MAX_PROBES: usize = 4;
+
+/// How many versions of rows one probe holds. The largest writers beyond that count as matching.
+pub(crate) const MAX_PROBED_ROWS: usize = 2_000;
+
+/// How many of a probe's joined tables may have undecided rows. Each doubles the number of its queries.
+pub(crate) const MAX_UNDECIDED_JOINS: usize = 2;
+
+/// How many bytes of undo records a pool keeps for searches. It holds up to twice as many.
+pub(crate) const KEPT_RECORD_BYTES: usize = 4 << 20;
+
 /// How long a statement through the proxy waits for its table's definition, in order to take a turn.
 pub(crate) const TABLE_LOOKUP: Duration = Duration::from_secs(3);
 

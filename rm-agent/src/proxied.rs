@@ -10,6 +10,7 @@ pub use crate::at::postgres::{
     effects::{Body, Reader},
     tokens::{Token, Tokens, scan},
 };
+pub use crate::engine::searches::{accept_undecided_rows, reads_wait};
 pub use crate::engine::transaction::{commit_block::CommitBlock, turns::Savepoint};
 pub use crate::postgres::proxied::{
     Connection, Duplicate, Local, Mode, Proxied, Request, Scope, Sent, Start, Tracker,

@@ -28,9 +28,7 @@ pub(crate) use self::{
     example::{Example, ExampleDatabase, Language},
     lock::{Lock, RowLocks, Run, Service},
     message::{Message, MessageFilter, MessageRef, Selected},
-    proxy::{
-        HeldIsolation, HeldOptions, HeldReads, MySqlOptions, Proxy, ProxyCheckOptions, ProxyMode,
-    },
+    proxy::{HeldIsolation, HeldOptions, MySqlOptions, Proxy, ProxyCheckOptions, ProxyMode, Reads},
     relay::{AgentOptions, Relay},
     repair::{Repair, Scope},
     subscription::{Delivery, Remove, Subscription},

@@ -144,8 +144,10 @@ fn check_flags(given: &Dev, urls: &[DatabaseUrl]) -> Result<(), Failure> {
     if !has_mysql && given.mysql != MySqlOptions::default() {
         return Err(crate::proxy::only_for_mysql());
     }
-    if given.reads.is_some() && given.mode != ProxyMode::Held {
-        return Err(Failure::usage("--reads needs --mode held"));
+    if given.reads == Some(crate::args::Reads::Wait) && given.mode == ProxyMode::Xa {
+        return Err(Failure::usage(
+            "reads cannot wait in --mode xa; use --mode held, or remove --reads",
+        ));
     }
     if given.commit_last.is_some() && given.mode != ProxyMode::Held {
         return Err(Failure::usage("--commit-last needs --mode held"));

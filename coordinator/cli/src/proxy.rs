@@ -6,7 +6,7 @@ use accede_proxy::{Config, Error, HeldConfig, Isolation, MySqlConfig, Proxy};
 use accede_rm_agent::mariadb;
 
 use crate::{
-    args::{self, HeldIsolation, HeldOptions, HeldReads, MySqlOptions, ProxyMode},
+    args::{self, HeldIsolation, HeldOptions, MySqlOptions, ProxyMode, Reads},
     failure::Failure,
     output::Output,
     relay::{agent_builder, postgres_pool},
@@ -26,12 +26,7 @@ pub(crate) async fn run(
     check_scheme(&given.url)?;
     let (mysql, held) = (mysql_config(given)?, held_config(given)?);
     let (agent, name) = agent_builder(&given.agent, &given.url, "proxy", coordinator, output)?;
-    describe_process(
-        name,
-        given.mode,
-        given.require_transaction,
-        given.held.reads,
-    );
+    describe_process(name, given.mode, given.require_transaction, given.reads);
     let mut signals = Signals::new()?;
     // Each client connection needs two file descriptors.
     accede_server::raise_file_limit();
@@ -72,17 +67,18 @@ pub(crate) async fn run(
     )
 }
 
-/// Sets how `accede status` lists this process, and warns of each opt-out.
+/// Applies this process's opt-outs, warns of each, and sets how `accede status` lists it.
 pub(crate) fn describe_process(
     name: &str,
     mode: ProxyMode,
     requires_transaction: bool,
-    reads: Option<HeldReads>,
+    reads: Option<Reads>,
 ) {
     let mut opted_out = Vec::new();
-    if reads == Some(HeldReads::Nowait) {
+    if reads == Some(Reads::Nowait) {
         tracing::warn!("with --reads nowait, a write that builds on a read can lose an update");
         opted_out.push("--reads nowait");
+        accede_rm_agent::proxied::accept_undecided_rows();
     }
     if !requires_transaction {
         tracing::warn!(
@@ -187,6 +183,9 @@ fn held_config(given: &args::Proxy) -> Result<Option<HeldConfig>, Failure> {
              at the database, and remove --behind-pooler"
         }
         ProxyMode::Held => "",
+        ProxyMode::Xa if given.reads == Some(Reads::Wait) => {
+            "reads cannot wait in --mode xa; use --mode held, or remove --reads"
+        }
         _ if *flags == HeldOptions::default() => return Ok(None),
         _ => "the flags that --help lists under \"Held mode\" need --mode held",
     };
@@ -203,7 +202,7 @@ fn held_config(given: &args::Proxy) -> Result<Option<HeldConfig>, Failure> {
     if flags.isolation == Some(HeldIsolation::RepeatableRead) {
         held.isolation = Isolation::RepeatableRead;
     }
-    held.reads_wait = flags.reads != Some(HeldReads::Nowait);
+    held.reads_wait = given.reads != Some(Reads::Nowait);
     held.copied_settings.clone_from(&flags.copy_setting);
     held.peer_listen = flags.peer_listen.unwrap_or(held.peer_listen);
     held.peer_address.clone_from(&flags.peer_address);

@@ -82,6 +82,7 @@ pub use payload::Payload;
 pub use place::Place;
 pub use reply::*;
 pub use retention::Retention;
+pub use row_lock::TableId;
 pub use saga::{OnTrouble, Saga, Step, StepOrder, StepOver, StepPlan, StepResult};
 pub use state::{Counts, LockHolder, LockWaiter, RowLockStatus, State, WaitingRequest};
 pub use status::{BranchStatus, Status};

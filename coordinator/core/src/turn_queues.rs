@@ -394,6 +394,14 @@ impl Queues {
             .filter_map(|row| self.queues.get_key_value(row))
     }
 
+    /// The transactions that are ahead of this one in the queues in which it waits.
+    pub fn ahead_of(&self, xid: Xid) -> impl Iterator<Item = Xid> {
+        let is_own = move |waiter: &Waiter| waiter.writer == Writer::Global(xid);
+        let queues = self.involving(xid).map(|(_, queue)| queue);
+        let queues = queues.filter(move |queue| queue.waiters.iter().any(is_own));
+        queues.flat_map(Queue::ahead).filter_map(Writer::xid)
+    }
+
     /// The table of a row whose turn somebody holds.
     #[must_use]
     pub fn table_of(&self, row: &Row) -> Option<&Arc<str>> {

@@ -1,6 +1,9 @@
 //! Describes the sessions that wait for each other in a database.
 
-use accede_proto::{v1::DatabaseSession, waits::QUEUED};
+use accede_proto::{
+    v1::DatabaseSession,
+    waits::{QUEUED, SEARCHING, is_at_coordinator},
+};
 
 use crate::{text, words};
 
@@ -8,7 +11,10 @@ use crate::{text, words};
 pub fn session(session: &DatabaseSession) -> String {
     let name = match (session.xid, session.pid) {
         (0, 0) if session.state == QUEUED => return "an ordinary write".to_owned(),
-        (xid, 0) if session.state == QUEUED => return format!("transaction {}", words::xid(xid)),
+        (0, 0) if session.state == SEARCHING => return "an ordinary statement".to_owned(),
+        (xid, 0) if is_at_coordinator(&session.state) => {
+            return format!("transaction {}", words::xid(xid));
+        }
         (0, 0) => format!("the prepared transaction {:?}", session.application),
         (0, pid) => format!("plain session {pid}"),
         (xid, 0) => return format!("transaction {} (prepared)", words::xid(xid)),

@@ -52,6 +52,7 @@ use crate::{
         refusal,
         submit_error::{Answer, SubmitError},
     },
+    written_tables::WrittenTables,
 };
 
 /// An uninterrupted period in which this daemon is the leader.
@@ -102,6 +103,7 @@ pub(crate) struct Components {
     pub(crate) victims: Arc<DeadlockVictims>,
     pub(crate) outboxes: Outboxes,
     pub(crate) lock_waits: LockWaits,
+    pub(crate) written_tables: Arc<WrittenTables>,
     pub(crate) processes: Processes,
     /// Present while this daemon is the leader.
     calls: Mutex<Option<Calls>>,
@@ -163,6 +165,7 @@ impl ServerContext {
             victims: Arc::default(),
             outboxes: Outboxes::default(),
             lock_waits: LockWaits::default(),
+            written_tables: Arc::new(WrittenTables::new(clock::now())),
             processes: Processes::default(),
             calls: Mutex::default(),
             metrics,
@@ -182,6 +185,7 @@ impl ServerContext {
 
     pub(crate) fn set_leader_epoch(&self, epoch: Option<Epoch>) {
         self.lock_waits.clear();
+        self.written_tables.clear(clock::now());
         *self.calls.lock() = epoch.map(|_| Calls::default());
         let ended = CancellationToken::new();
         let leadership = epoch.map(|epoch| LeaderEpoch {

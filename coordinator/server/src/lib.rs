@@ -40,6 +40,7 @@ mod telemetry;
 mod victims;
 mod waits;
 mod wire;
+mod written_tables;
 
 pub use cluster::name::{DEFAULT_PEER_PORT, MemberName};
 pub use config::settings::{DEFAULT_PORT, ServerConfig};

@@ -78,6 +78,14 @@ pub const ASK_ENDED: usize = 10_000;
 
 /// Maximum number of a table's writers that an agent is told of. With more, it reads its undo records.
 pub const WRITERS_LISTED: usize = 50_000;
+/// How many of the latest undone branches a leader remembers. For a search that began before them, an
+/// agent reads its undo records.
+pub(crate) const UNDOS_REMEMBERED: usize = 50_000;
+/// How long a table must not have been written before an agent is told that it is quiet. Otherwise each
+/// write to a moderately busy table could be delayed.
+pub(crate) const QUIET_AFTER: Duration = Duration::from_secs(1);
+/// For how many tables a leader remembers whether they are quiet. With more, it starts again.
+pub(crate) const WATCHED_TABLES: usize = 100_000;
 /// Default number of transactions or row locks in one response to an operator.
 pub const LIST_DEFAULT: usize = 100;
 /// Maximum number of transactions or row locks in one response to an operator.

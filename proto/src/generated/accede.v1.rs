@@ -4968,7 +4968,7 @@ pub struct BranchRequest {
     pub tag: u64,
     #[prost(
         oneof = "branch_request::Body",
-        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21"
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22"
     )]
     pub body: ::core::option::Option<branch_request::Body>,
 }
@@ -5023,6 +5023,8 @@ pub mod branch_request {
         LockWaitsSeen(super::LockWaitsSeen),
         #[prost(message, tag = "21")]
         AskWriters(super::AskWriters),
+        #[prost(message, tag = "22")]
+        AwaitWriters(super::AwaitWriters),
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -5032,7 +5034,7 @@ pub struct BranchEvent {
     pub tag: u64,
     #[prost(
         oneof = "branch_event::Body",
-        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17"
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19"
     )]
     pub body: ::core::option::Option<branch_event::Body>,
 }
@@ -5078,6 +5080,11 @@ pub mod branch_event {
         Victims(super::Victims),
         #[prost(message, tag = "17")]
         Writers(super::Writers),
+        #[prost(message, tag = "18")]
+        AwaitedWriters(super::AwaitedWriters),
+        /// Not a response.
+        #[prost(message, tag = "19")]
+        TableWritten(super::TableWritten),
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -5506,21 +5513,95 @@ pub struct AskStanding {
 pub struct AskWriters {
     #[prost(string, tag = "1")]
     pub resource: ::prost::alloc::string::String,
-    /// Without their schemas. The case of ASCII letters is ignored.
+    /// Without their schemas. The case of ASCII letters is ignored. The empty name stands for all tables.
     #[prost(string, repeated, tag = "2")]
     pub tables: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Also asks for the branches in these tables whose undo was reported within this time.
+    #[prost(uint64, tag = "3")]
+    pub undone_within_us: u64,
+    /// Asks which of these tables are quiet.
+    #[prost(string, repeated, tag = "4")]
+    pub watched: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// The response to `AskWriters`. It may list further branches.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Writers {
-    /// The transaction and the number of each branch.
-    #[prost(fixed64, repeated, tag = "1")]
-    pub xids: ::prost::alloc::vec::Vec<u64>,
-    #[prost(uint32, repeated, tag = "2")]
-    pub branches: ::prost::alloc::vec::Vec<u32>,
+    #[prost(message, repeated, tag = "1")]
+    pub branches: ::prost::alloc::vec::Vec<writers::Branch>,
     /// The list is incomplete.
-    #[prost(bool, tag = "3")]
+    #[prost(bool, tag = "2")]
     pub are_too_many: bool,
+    /// How far back this leader knows of undos.
+    #[prost(uint64, tag = "3")]
+    pub remembered_us: u64,
+    /// For each watched table, how long it has been quiet, or 0 if it is not. No other agent can commit a
+    /// branch in a quiet table within 20 ms of the request, because its registration would be held back.
+    #[prost(uint64, repeated, tag = "4")]
+    pub quiet_us: ::prost::alloc::vec::Vec<u64>,
+}
+/// Nested message and enum types in `Writers`.
+pub mod writers {
+    #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct Branch {
+        #[prost(fixed64, tag = "1")]
+        pub xid: u64,
+        #[prost(uint32, tag = "2")]
+        pub branch: u32,
+        /// The time since it got its row locks, or 0 if that is unknown.
+        #[prost(uint64, tag = "3")]
+        pub age_ms: u64,
+        /// The time since its undo was reported, if there has been one.
+        #[prost(uint64, optional, tag = "4")]
+        pub undone_us_ago: ::core::option::Option<u64>,
+    }
+}
+/// Another agent has written a table that this one was told is quiet. It is only advice.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TableWritten {
+    #[prost(string, tag = "1")]
+    pub resource: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub table: ::prost::alloc::string::String,
+}
+/// Waits for the transactions whose undecided rows match a statement's search. A writer that waits for
+/// the searcher, directly or not, is left out.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AwaitWriters {
+    #[prost(string, tag = "1")]
+    pub resource: ::prost::alloc::string::String,
+    /// The searcher, or 0 outside a global transaction.
+    #[prost(fixed64, tag = "2")]
+    pub xid: u64,
+    #[prost(fixed64, repeated, tag = "3")]
+    pub writers: ::prost::alloc::vec::Vec<u64>,
+    /// One of the searched tables, for operators.
+    #[prost(string, tag = "4")]
+    pub table: ::prost::alloc::string::String,
+    #[prost(uint32, tag = "5")]
+    pub wait_limit_ms: u32,
+    /// A rollback is awaited until it has restored the rows. Otherwise the first one ends the wait.
+    #[prost(bool, tag = "6")]
+    pub until_undone: bool,
+    /// The searcher holds locks in its database, so the wait ends if a writer is blocked there.
+    #[prost(bool, tag = "7")]
+    pub holds_local_locks: bool,
+}
+/// The response to `AwaitWriters`. The writers that are in no list have committed.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AwaitedWriters {
+    /// Their rows in the resource are restored.
+    #[prost(fixed64, repeated, tag = "1")]
+    pub undone: ::prost::alloc::vec::Vec<u64>,
+    #[prost(fixed64, repeated, tag = "2")]
+    pub rolling_back: ::prost::alloc::vec::Vec<u64>,
+    #[prost(fixed64, repeated, tag = "3")]
+    pub undecided: ::prost::alloc::vec::Vec<u64>,
+    /// They wait for the searcher.
+    #[prost(fixed64, repeated, tag = "4")]
+    pub in_cycle: ::prost::alloc::vec::Vec<u64>,
+    /// The wait has ended because the searcher's own transaction is decided.
+    #[prost(bool, tag = "5")]
+    pub is_searcher_decided: bool,
 }
 /// Reports the 3PC promises in the agent's database that have waited past their timeout, as of its
 /// last check. Used for metrics, and gets no response. Not resent while there are none.

@@ -94,6 +94,8 @@ pub(super) enum Kind {
     Kill(u32),
     /// `SET accede.xid`.
     SetScope(Result<Scope, Error>),
+    /// `SET accede.reads`, with whether reads wait.
+    SetReads(Result<bool, Error>),
     /// `SHOW accede.xid`.
     ShowScope,
     /// `SHOW accede.state`.
@@ -395,10 +397,11 @@ fn set(items: &[Item<'_>]) -> Kind {
         let (name, value) = assignment.split_at(sign.unwrap_or(assignment.len()));
         let (text, value) = (target(name), value.get(1..).unwrap_or_default());
         let text = text.trim_end_matches(':');
-        if text == "accede.xid" {
-            let is_alone =
-                number == 0 && assignment.len() == items.len() && !name[0].is(&["local"]);
-            return Kind::SetScope(scope(value, is_alone));
+        let is_alone = || number == 0 && assignment.len() == items.len() && !name[0].is(&["local"]);
+        match text {
+            "accede.xid" => return Kind::SetScope(scope(value, is_alone())),
+            "accede.reads" => return Kind::SetReads(reads_wait(value, is_alone())),
+            _ => {}
         }
         // These commit implicitly, run another statement, or outlast the session.
         let others = [
@@ -441,6 +444,17 @@ fn set(items: &[Item<'_>]) -> Kind {
 
 fn is_user_variable(name: &[Item<'_>]) -> bool {
     matches!(name, [at, next, ..] if at.text() == "@" && next.text() != "@")
+}
+
+fn reads_wait(value: &[Item<'_>], is_alone: bool) -> Result<bool, Error> {
+    match value {
+        [value] if is_alone && value.text() == "'wait'" => Ok(true),
+        [value] if is_alone && value.text() == "'nowait'" => Ok(false),
+        _ => Err(Error::own(
+            codes::INVALID_VALUE,
+            "invalid value for accede.reads; send SET accede.reads = 'wait' or 'nowait' on its own",
+        )),
+    }
 }
 
 fn scope(value: &[Item<'_>], is_alone: bool) -> Result<Scope, Error> {

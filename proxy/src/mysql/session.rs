@@ -9,6 +9,7 @@ mod own;
 mod prepared;
 mod remnants;
 mod row_count;
+mod search;
 mod statement;
 
 use std::collections::HashMap;
@@ -42,6 +43,8 @@ pub(super) struct Session<'a> {
     security: Security,
     /// The value of `accede.xid`. Only the client's SET changes it.
     scope: Scope,
+    reader: accede_rm_agent::proxied::mysql::Reader,
+    own_level: Option<search::OwnLevel>,
     prepared: HashMap<u32, Prepared>,
     last_prepared: Option<u32>,
     /// Present from the first statement that needs the agent.
@@ -77,6 +80,8 @@ impl<'a> Session<'a> {
             shared,
             client,
             scope: server.default_scope,
+            reader: Default::default(),
+            own_level: None,
             server,
             security,
             prepared: HashMap::new(),
@@ -232,6 +237,7 @@ impl<'a> Session<'a> {
         self.server.accept_several(wanted).await?;
         self.prepared.clear();
         self.remnants = Remnants::default();
+        (self.reader, self.own_level) = Default::default();
         self.warnings.clear();
         self.forget_settings();
         Ok(())

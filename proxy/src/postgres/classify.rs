@@ -127,7 +127,8 @@ fn classify_one(statement: &Scanned<'_>, mode: Mode) -> Statement {
     if let Some(what) = irreversible_part(body, mode) {
         return Statement::Irreversible(irreversible(&what));
     }
-    if let Some(known) = xid_change(statement, mode).or_else(|| as_control(tokens)) {
+    let own = xid_change(statement, mode).or_else(|| reads_change(tokens));
+    if let Some(known) = own.or_else(|| as_control(tokens)) {
         return known;
     }
     if let Some(search) = search(statement).filter(|_| mode == Mode::At) {
@@ -261,8 +262,23 @@ pub(crate) fn xid_change(statement: &Scanned<'_>, mode: Mode) -> Option<Statemen
     })
 }
 
+/// Classifies a statement if it changes `accede.reads`.
+pub(crate) fn reads_change(tokens: Tokens<'_>) -> Option<Statement> {
+    Some(match own_setting(tokens, "reads")? {
+        _ if tokens.is(1, "local") => Statement::Invalid(refusal(
+            "accede.reads lasts until the next SET accede.xid; leave out LOCAL",
+        )),
+        "" | "wait" => Statement::SetReads(true),
+        "nowait" => Statement::SetReads(false),
+        _ => Statement::Invalid(ErrorResponse::new(
+            codes::INVALID_PARAMETER_VALUE,
+            "invalid value for accede.reads; use 'wait' or 'nowait'",
+        )),
+    })
+}
+
 /// The value that a SET or RESET gives `accede.{name}`. It is empty for the default.
-pub(crate) fn own_setting<'a>(tokens: Tokens<'a>, name: &str) -> Option<&'a str> {
+fn own_setting<'a>(tokens: Tokens<'a>, name: &str) -> Option<&'a str> {
     let rest = match tokens.from(1).skip("session local").0 {
         _ if !tokens.is(0, "set reset") => return None,
         [schema, Token::Other("."), found, rest @ ..]
@@ -338,6 +354,9 @@ fn combine(first: Statement, second: Statement) -> Statement {
         (refused @ Invalid(_), _) | (_, refused @ Invalid(_)) => refused,
         (SetXid(_) | SetScope(_), _) | (_, SetXid(_) | SetScope(_)) => Invalid(refusal(
             "SET accede.xid cannot share a text with other statements; send it on its own",
+        )),
+        (SetReads(_), _) | (_, SetReads(_)) => Invalid(refusal(
+            "SET accede.reads cannot share a text with other statements; send it on its own",
         )),
         (refused @ HiddenEnd(_), _) | (_, refused @ HiddenEnd(_)) => refused,
         (control @ (Begin | RollbackTo), Neutral | Lock(_) | Deallocate(_)) => control,

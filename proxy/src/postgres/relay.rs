@@ -2,6 +2,7 @@
 //! branches.
 
 mod pipes;
+mod review;
 mod skip_locked;
 
 use std::sync::{
@@ -12,7 +13,7 @@ use std::sync::{
 use accede_proto::{Xid, retryable};
 use accede_proxy_wire::{
     Branch, Client, Doubt, ErrorResponse, Event, Request, Rows, Rules, Scope, Search, Session,
-    Start, Statement,
+    Start, Statement, Upcoming,
     postgres::{codes, guard, startup},
 };
 use accede_rm_agent::{
@@ -98,6 +99,7 @@ impl Rules for Sql<'_> {
     }
 
     fn enter(&self, from: Option<Scope>, to: Scope) -> Vec<Request> {
+        self.tracker.before_join();
         let (from, to) = (from.map(for_agent), for_agent(to));
         let is_plain = |scope| scope == proxied::Scope::Plain;
         let forbids_writes = is_plain(to) && self.requires_xid();
@@ -141,31 +143,45 @@ impl Rules for Sql<'_> {
         self.writer.note_refused_write(error.message());
     }
 
-    fn before_statement(
-        &self,
-        xid: Option<Xid>,
-        sql: Option<&[u8]>,
-        values: Option<&[u8]>,
-    ) -> Start {
-        if let Some((xid, sql)) = xid.zip(sql) {
+    fn before_statement(&self, xid: Option<Xid>, statement: Upcoming<'_>) -> Start {
+        if let Some((xid, sql)) = xid.zip(statement.sql) {
             self.shared.clients.repeats.note_statement(xid, sql);
         }
         if !self.is_own_database || self.shared.mode != Mode::At {
             return Start::Now;
         }
-        let sql = sql.and_then(|sql| str::from_utf8(sql).ok());
-        match self
-            .tracker
-            .before(&self.shared.branches(), Sent { xid, sql, values })
-        {
+        let sent = Sent {
+            xid,
+            sql: statement.sql.and_then(|sql| str::from_utf8(sql).ok()),
+            values: statement.values,
+            types: statement.types,
+            may_search: statement.may_search && self.is_captured(),
+            may_repeat: statement.may_repeat,
+        };
+        match self.tracker.before(&self.shared.branches(), sent) {
             proxied::Start::Now => Start::Now,
             proxied::Start::AfterSnapshot => Start::AfterSnapshot,
             proxied::Start::AfterWait => Start::AfterWait,
         }
     }
 
+    fn has_searches(&self) -> bool {
+        self.tracker.has_searches()
+    }
+
+    fn has_contended_searches(&self) -> bool {
+        self.tracker.may_wait()
+    }
+
+    fn reads_wait(&self) -> bool {
+        self.shared.mode == Mode::At && proxied::reads_wait()
+    }
+
     fn note(&self, event: Event<'_>) {
         match event {
+            Event::ReadsWait(wait) => self.tracker.set_reads(wait),
+            Event::Isolation(level) => self.tracker.note_isolation(level),
+            Event::SearchesDropped => self.tracker.forget_searches(),
             Event::Snapshot(snapshot) => self.tracker.note_snapshot(snapshot),
             Event::Backend(backend) => self.tracker.note_backend(backend),
             Event::Savepoint => self.tracker.note_savepoint(Savepoint::Set),
@@ -190,7 +206,8 @@ impl Rules for Sql<'_> {
     ) -> Option<Request> {
         let is_possible = self.is_captured() && !self.tracker.is_migrating();
         let branches = is_possible.then(|| self.shared.branches())?;
-        branches.shortcut(label, searches.iter().map(|search| search.sql()), snapshot)
+        let searches = searches.iter().map(|search| search.sql());
+        branches.shortcut(label, searches, snapshot, &self.tracker)
     }
 
     fn shortcut_for_reads(&self, xid: Xid) -> Option<Request> {
@@ -226,7 +243,9 @@ impl<'a> Relay<'a> {
         how: Client,
         (startup, database): (&[u8], &[u8]),
     ) -> Self {
-        let tracker = Arc::new(Tracker::new(startup));
+        let user = startup::parameters(startup).find(|(name, _)| *name == b"user");
+        let role = user.map_or(&[][..], |(_, role)| role);
+        let tracker = Arc::new(Tracker::new(startup, &String::from_utf8_lossy(role)));
         let sql = Sql {
             tracker: Arc::clone(&tracker),
             shared,
@@ -277,6 +296,12 @@ impl<'a> Relay<'a> {
             }
             if let Some((scope, has_changes)) = self.session.check_wanted() {
                 Box::pin(self.commit(scope, has_changes, false)).await?;
+                continue;
+            }
+            if let Some(may_repeat) = self.session.review_wanted() {
+                let must_repeat = Box::pin(self.review(may_repeat)).await;
+                (self.session)
+                    .end_review(must_repeat.map_err(|error| sqlstate::for_client(&error)));
                 continue;
             }
             if let Some(sql) = self.session.rewrite_wanted() {
@@ -370,6 +395,8 @@ impl<'a> Relay<'a> {
         is_reported: bool,
     ) -> Result<(), ErrorResponse> {
         let (shared, xid) = (self.shared, scope.xid().map(tracing::field::display));
+        // A COMMIT in the same batch as a search precedes the ReadyForQuery that would wait for this.
+        let reviewed = Box::pin(self.review(false)).await;
         let key = self.session.cancel_key().unwrap_or_default();
         let cancelable = shared.clients.cancels.register(key);
         let canceled = async {
@@ -392,7 +419,10 @@ impl<'a> Relay<'a> {
         }
         let failure = self.session.take_failure();
         let doubts = self.session.take_doubts();
-        let mut result = self.confirm(&mut local, doubts).await;
+        let mut result = match reviewed {
+            Ok(_) => self.confirm(&mut local, doubts).await,
+            Err(error) => Err(error),
+        };
         if commits && result.is_ok() {
             result = match (failure, scope) {
                 (Some(error), _) => Err(failed_commit(error)),

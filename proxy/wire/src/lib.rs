@@ -16,5 +16,5 @@ pub use postgres::error::ErrorResponse;
 pub use postgres::login::Client;
 pub use postgres::session::{Branch, Buffers, Rows, Session};
 pub use postgres::state::State;
-pub use postgres::statement::{Event, Request, Rules, Start, Statement};
+pub use postgres::statement::{Event, Request, Rules, Start, Statement, Upcoming};
 pub use scope::Scope;

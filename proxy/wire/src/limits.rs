@@ -15,6 +15,9 @@ pub const MAX_STATEMENT_BYTES: usize = 64 << 20;
 /// How much of any other message is read before it is forwarded. The rest is streamed.
 pub const HEAD_BYTES: usize = 64 << 10;
 
+/// The longest text of a prepared query that a session keeps. It has room for 65,535 parameters.
+pub(crate) const KEPT_QUERY_BYTES: usize = 1 << 20;
+
 /// The longest startup packet that PostgreSQL itself accepts.
 pub const MAX_STARTUP_BYTES: usize = 10_000;
 

@@ -34,10 +34,12 @@ use super::{
     limits::{DOOM_WAIT, MAX_DETAIL_BYTES, REPORT_LOCK_WAITS, XA_BACKLOG_MAX_WAIT, XA_MAX_BACKLOG},
     resource::Resource,
 };
+use crate::at::lock_key;
 use crate::registrar::{
     EscrowLock, LockKey, RefusalCode, Refused, Registered, Registrar, Registration, RowCheck,
     held::{Hold, HoldRequest, Holding},
     may_join,
+    quiet::QuietTables,
     turns::Turns,
 };
 
@@ -62,6 +64,7 @@ pub(super) struct SessionRegistrar {
     /// Notified when the last registered branch has reported its outcome.
     idle: Notify,
     pub(super) turns: Arc<Turns>,
+    pub(super) quiet: QuietTables,
     /// The connection of the current session, for the calls beside it.
     pub(super) connection: Mutex<Option<Connection>>,
 }
@@ -80,6 +83,7 @@ impl SessionRegistrar {
             registered: Mutex::new(HashMap::new()),
             idle: Notify::new(),
             turns: Arc::new(Turns::new()),
+            quiet: QuietTables::default(),
             connection: Mutex::default(),
         }
     }
@@ -149,6 +153,12 @@ impl SessionRegistrar {
             return Err(unexpected(&answer));
         };
         self.keep(xid, registered.branch, withdrawal);
+        let escrow = registration.escrow_locks.iter().map(|lock| &lock.key);
+        let written = registration.row_locks.iter().chain(escrow);
+        (self.quiet).note_written(
+            resource,
+            written.filter_map(|key| lock_key::table_name(key)),
+        );
         Ok(Registered {
             branch: registered.branch,
             give_up: Duration::from_millis(registered.give_up_ms.into()),
@@ -255,12 +265,20 @@ impl Registrar for SessionRegistrar {
         Box::pin(self.select_by_state(resource, xids, states))
     }
 
-    fn writers<'a>(
-        &'a self,
-        resource: &'a str,
-        tables: Vec<String>,
-    ) -> BoxFuture<'a, Option<Vec<(u64, u32)>>> {
-        Box::pin(self.ask_writers(resource, tables))
+    fn writers(&self, question: v1::AskWriters) -> BoxFuture<'_, Option<v1::Writers>> {
+        Box::pin(self.ask_writers(question))
+    }
+
+    fn await_writers(
+        &self,
+        request: v1::AwaitWriters,
+        patience: Duration,
+    ) -> BoxFuture<'_, Result<v1::AwaitedWriters, Refused>> {
+        Box::pin(self.wait_for_writers(request, patience))
+    }
+
+    fn quiet_tables(&self) -> Option<&QuietTables> {
+        Some(&self.quiet)
     }
 
     fn is_connected(&self) -> bool {

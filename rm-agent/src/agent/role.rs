@@ -85,6 +85,7 @@ impl Role<BranchFrames> for AgentRole {
 
     fn disconnected(&self) {
         self.turns.disconnected();
+        self.turns.registrar.quiet.forget();
         for monitor in &self.monitors {
             monitor.disconnected();
         }
@@ -180,6 +181,10 @@ impl Role<BranchFrames> for AgentRole {
             EventBody::Traced(traced) => {
                 *self.traced.lock() = Some(traced);
                 return;
+            }
+            EventBody::TableWritten(written) => {
+                let table = std::iter::once(&*written.table);
+                return (self.turns.registrar.quiet).note_written(&written.resource, table);
             }
             news => return tracing::debug!(?news, "ignored an unexpected event"),
         };

@@ -19,7 +19,7 @@ use crate::{
 };
 
 pub(super) struct TurnSession {
-    registrar: Arc<SessionRegistrar>,
+    pub(super) registrar: Arc<SessionRegistrar>,
     task: Mutex<Option<AbortOnDropHandle<()>>>,
 }
 

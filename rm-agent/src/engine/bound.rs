@@ -1,7 +1,6 @@
 //! Reads the values that an application has bound to a statement, for which sqlx has no accessor.
 //!
-//! An encoder gets the buffer with all earlier values, so one more argument can take them out. The
-//! values only choose a queue, so a misreading can cost no more than a turn.
+//! An encoder gets the buffer with all earlier values, so one more argument can take them out.
 
 use std::cell::Cell;
 

@@ -17,6 +17,7 @@ use super::{
         cache::ConnectionCache,
         connection::{Poolable, PooledConnection},
     },
+    searches::SearchSql,
     transaction::{
         AtConnection,
         branch::Branch,
@@ -399,6 +400,16 @@ pub(crate) trait Dialect: Poolable + Driver {
         _: &'p Self::Plan,
     ) -> Option<&'p table::Table> {
         None
+    }
+
+    /// The SQL by which [searches](super::searches) wait for undecided rows, if they do.
+    fn search_sql() -> Option<&'static dyn SearchSql<Self>> {
+        None
+    }
+
+    /// Whether all queries of the open transaction see the snapshot of its first.
+    fn keeps_snapshot(_: &AtConnection<Self>) -> bool {
+        false
     }
 
     /// The values that the application has bound to a statement.

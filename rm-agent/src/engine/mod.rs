@@ -19,6 +19,7 @@ pub(crate) mod reads;
 pub(crate) mod retry;
 #[cfg(feature = "schema")]
 pub(crate) mod schema;
+pub(crate) mod searches;
 pub(crate) mod skip_locked;
 pub(crate) mod standby;
 pub(crate) mod tables;

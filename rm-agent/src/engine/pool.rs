@@ -49,6 +49,7 @@ use super::{
         retirement::Retirement,
     },
     reads::Reads,
+    searches::Searches,
     transaction::{
         AtConnection, AtPoolConnection, AtTransaction,
         modes::Modes,
@@ -96,6 +97,7 @@ struct Inner<DB: Dialect> {
     /// poll.
     written: Notify,
     reads: Reads,
+    searches: Searches,
     accesses: MetadataCache<Arc<str>, Arc<Access>>,
     server: Option<Server>,
     retirement: Retirement,
@@ -162,6 +164,7 @@ impl<DB: Dialect> AtPool<DB> {
             waiters: Waiters::default(),
             written: Notify::new(),
             reads: Reads::default(),
+            searches: Searches::default(),
             accesses: MetadataCache::new(limits::MAX_REMEMBERED_STATEMENTS),
             retirement,
             server: connections.server,
@@ -257,6 +260,10 @@ impl<DB: Dialect> AtPool<DB> {
 
     pub(crate) fn first_reads(&self) -> &Reads {
         &self.inner.reads
+    }
+
+    pub(crate) fn searches(&self) -> &Searches {
+        &self.inner.searches
     }
 
     pub(crate) fn accesses(&self) -> &MetadataCache<Arc<str>, Arc<Access>> {

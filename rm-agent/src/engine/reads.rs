@@ -21,7 +21,7 @@ use parking_lot::Mutex;
 use sqlx::SqlStr;
 
 use self::sources::{Locks, Record, Source, Sources, Undo};
-use super::{AtPool, dialect::Dialect, planning::metadata_cache::MetadataCache};
+use super::{AtPool, dialect::Dialect, planning::metadata_cache::MetadataCache, searches::View};
 use crate::{
     at::{access::Names, lock_key::hash},
     clock,
@@ -399,6 +399,7 @@ pub(crate) struct Basis {
     pub(crate) spans_wait: bool,
     /// The next statement reads rows that it does not lock.
     pub(crate) is_reading: bool,
+    pub(crate) view: View,
 }
 
 impl Basis {

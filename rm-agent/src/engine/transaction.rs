@@ -19,6 +19,7 @@ pub(crate) mod raw;
 pub(crate) mod retry;
 mod run;
 pub(crate) mod savepoint;
+mod searches;
 pub(crate) mod state;
 pub(crate) mod statement;
 pub(crate) mod turns;

@@ -38,6 +38,7 @@ use crate::{
         bound,
         dialect::{Dialect, DirectResult, Failed, Joined, Options, Step, Written},
         pool::builder::{Connections, Settings},
+        searches::SearchSql,
         transaction::outcome::{NotCommitted, Outcome},
         xa::Ending,
     },
@@ -187,6 +188,22 @@ impl Dialect for MySql {
     fn table_for_turns<'p>(connection: &mut AtConnection, plan: &'p Plan) -> Option<&'p Table> {
         let is_ordinary = connection.xid().is_none() && connection.pooled.session().lent.is_some();
         plan.table_for_turns().filter(|_| !is_ordinary)
+    }
+
+    fn search_sql() -> Option<&'static dyn SearchSql<Self>> {
+        Some(&super::searches::Sql)
+    }
+
+    fn keeps_snapshot(connection: &AtConnection) -> bool {
+        let session = connection
+            .branch
+            .as_ref()
+            .and_then(|it| it.own.session.as_ref());
+        let level = connection
+            .modes
+            .isolation
+            .map(|level| level.ends_with("REPEATABLE READ"));
+        level.unwrap_or_else(|| session.is_none_or(|it| it.repeats_reads))
     }
 
     fn parameters(arguments: MySqlArguments) -> Vec<Parameter> {

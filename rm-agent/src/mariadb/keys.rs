@@ -200,7 +200,7 @@ impl<'a, R: Borrow<RowImage>> RowKeys<'a, R> {
 }
 
 /// A value of an image as an SQL literal, with the type that [`bind`] gives it.
-fn literal(class: Class, value: Option<&[u8]>) -> String {
+pub(super) fn literal(class: Class, value: Option<&[u8]>) -> String {
     let Some(bytes) = value else {
         return "NULL".to_owned();
     };

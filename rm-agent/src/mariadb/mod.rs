@@ -29,6 +29,7 @@ mod resync;
 mod run;
 #[cfg(feature = "schema")]
 pub(crate) mod schema;
+mod searches;
 mod server;
 mod session;
 mod shared_read;

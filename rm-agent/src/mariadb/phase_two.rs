@@ -245,7 +245,7 @@ async fn roll_back_inside(
 fn mark_undone(branches: &[BranchKey]) -> String {
     format!(
         "UPDATE accede_meta SET undos = undos + 1; \
-         UPDATE undo_log FORCE INDEX (PRIMARY) SET log_status = {UNDONE}, rollback_info = '', \
+         UPDATE undo_log FORCE INDEX (PRIMARY) SET log_status = {UNDONE}, \
          log_created = SYSDATE(6), undone_by = (SELECT undos FROM accede_meta) WHERE {}; COMMIT",
         MySql::is_of_branches("undo_log", branches)
     )

@@ -112,7 +112,7 @@ impl AtPool {
                 let read = (statement.sql.as_str(), statement.has_arguments());
                 self.before_read(xid, &mut Basis::default(), read).await?;
             }
-            Either::Left(self.fetch_direct(statement))
+            Either::Left(self.fetch_searching(statement, kind))
         } else {
             Either::Right(statement)
         })

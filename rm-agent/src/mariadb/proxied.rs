@@ -8,12 +8,12 @@ mod ordinary;
 mod outbox;
 mod parameter;
 mod reads;
+mod searches;
 mod settings;
 mod turns;
 
 use std::{path::Path, sync::Arc};
 
-use accede_link::context::TransactionContext;
 use accede_proto::Xid;
 use futures_util::{TryStreamExt as _, future::BoxFuture};
 use sqlx::{
@@ -34,6 +34,8 @@ use crate::{
     at::{mysql::quote, savepoint::SavepointCommand},
     context::Kind,
     engine::{
+        reads::Basis,
+        searches::Reader,
         transaction::{
             answer::{Answer, AnswerNotes},
             branch::Branch,
@@ -81,6 +83,12 @@ pub struct Loan {
     reads: reads::EarlyReads,
     /// The turns of the client's transaction, if that belongs to no global one.
     turns: LocalTurns,
+    /// What the client's transaction has searched, if no other basis has that.
+    ordinary_basis: Basis,
+    reader: Reader,
+    relaying: Option<searches::Relaying>,
+    /// Whether the transaction is at REPEATABLE READ, if it has a level of its own.
+    repeats_reads_once: Option<bool>,
     notes: Arc<AnswerNotes>,
     /// The settings under which the agent's statements were prepared.
     settings: settings::Settings,
@@ -127,6 +135,10 @@ impl Loan {
             branch: None,
             reads: reads::EarlyReads::default(),
             turns: LocalTurns::default(),
+            ordinary_basis: Basis::default(),
+            reader: Reader::default(),
+            relaying: None,
+            repeats_reads_once: None,
             notes: Arc::new(AnswerNotes::new(counts_found_rows)),
             settings: settings::Settings::default(),
         })
@@ -243,6 +255,10 @@ impl Loan {
         if let Some(command) = self.earlier_savepoint(work.sql) {
             return self.run_on_earlier_savepoint(&command).await;
         }
+        if work.parameters.is_none() && self.pool.guards_searches() {
+            let plan = self.search_plan(work).await;
+            Box::pin(self.check_privileges(work, &plan)).await?;
+        }
         let is_lone = work.autocommits && !work.is_in_transaction && self.branch.is_none();
         if !work.is_in_transaction {
             self.forget_reads();
@@ -315,11 +331,11 @@ impl Loan {
         statement: Statement,
     ) -> Result<Answer, sqlx::Error> {
         let open = self.branch.get_or_insert_with(|| {
-            let context = xid.map(TransactionContext::new);
-            let kind = context.map_or(Kind::Checked(None), Kind::Branch);
+            let kind = Kind::of_client(xid);
             self.pooled.session().lent = Some(extent);
             let pooled = self.pooled.take();
             let mut open = AtConnection::new(self.pool.clone(), pooled, kind, Ending::Recorded);
+            open.own_branch().reader = Some(self.reader);
             if let Some(basis) = self.reads.take(xid) {
                 open.own_branch().basis = basis;
             }

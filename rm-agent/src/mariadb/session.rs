@@ -42,6 +42,8 @@ pub(crate) struct Session {
     pub(super) has_ansi_quotes: bool,
     /// The session's isolation level is READ COMMITTED. A single transaction can have another.
     pub(super) reads_committed: bool,
+    /// It is REPEATABLE READ.
+    pub(super) repeats_reads: bool,
 }
 
 impl Session {
@@ -268,6 +270,7 @@ pub(super) fn read(row: &MySqlRow, database: &str) -> Result<Session, Error> {
         backend: value(8)?.parse().ok(),
         increment: value(6)?.parse().unwrap_or(1),
         reads_committed: isolation.eq_ignore_ascii_case("READ-COMMITTED"),
+        repeats_reads: isolation.eq_ignore_ascii_case("REPEATABLE-READ"),
         has_ansi_quotes: modes.contains("ANSI_QUOTES"),
     })
 }
@@ -312,6 +315,7 @@ pub(super) fn read_xa(row: &MySqlRow) -> Result<Session, Error> {
         backend: value(3)?.parse().ok(),
         increment: 1,
         reads_committed: false,
+        repeats_reads: true,
         has_ansi_quotes: modes.contains("ANSI_QUOTES"),
     })
 }

@@ -268,7 +268,9 @@ impl AtPool {
         let access = self.access(sql, is_prepared);
         self.note_undos(Some(xid), basis, &access);
         self.take_snapshot(Some(xid), basis).await?;
-        (self.first_reads()).note_source(Some(xid), basis, access.reads.clone());
+        if !self.guards_searches() {
+            (self.first_reads()).note_source(Some(xid), basis, access.reads.clone());
+        }
         Ok(())
     }
 }

@@ -24,6 +24,7 @@ use crate::{
         bound,
         dialect::{Dialect, DirectResult, Failed, Joined, Options, Step, Written},
         pool::builder::{Connections, Settings},
+        searches::SearchSql,
         transaction::outcome::{NotCommitted, Outcome},
         xa::Ending,
     },
@@ -161,6 +162,17 @@ impl Dialect for Postgres {
             Plan::Write(write) if !write.adds_only => Some(&write.table),
             _ => None,
         }
+    }
+
+    fn search_sql() -> Option<&'static dyn SearchSql<Self>> {
+        Some(&super::searches::Sql)
+    }
+
+    fn keeps_snapshot(connection: &AtConnection) -> bool {
+        connection
+            .branch
+            .as_ref()
+            .is_some_and(|it| it.own.keeps_snapshot)
     }
 
     fn parameters(arguments: PgArguments) -> Vec<Parameter> {

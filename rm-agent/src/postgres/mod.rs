@@ -25,6 +25,7 @@ mod pooler;
 pub(crate) mod proxied;
 #[cfg(feature = "schema")]
 pub(crate) mod schema;
+mod searches;
 mod settings;
 mod skip_locked;
 mod standby;

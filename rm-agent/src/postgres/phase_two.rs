@@ -299,7 +299,7 @@ async fn roll_back_inside(
         }
     }
     Ok(format!(
-        "UPDATE undo_log SET log_status = {UNDONE}, rollback_info = '', \
+        "UPDATE undo_log SET log_status = {UNDONE}, \
          log_created = clock_timestamp() WHERE xid = {} AND branch_id = {}; COMMIT",
         key.xid_column(),
         key.branch_column(),

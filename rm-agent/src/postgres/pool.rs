@@ -170,7 +170,7 @@ impl AtPool {
             if let Some(xid) = kind.xid() {
                 self.note_read(xid, &statement).await?;
             }
-            Either::Left(self.fetch_direct(statement))
+            Either::Left(self.fetch_searching(statement, kind))
         } else {
             Either::Right(statement)
         })

@@ -10,6 +10,7 @@ mod collisions;
 mod commit;
 mod forecast;
 pub(crate) mod held;
+mod inquiries;
 mod locked;
 mod ordinary;
 mod pauses;
@@ -23,7 +24,6 @@ pub(crate) mod waits;
 
 use std::{collections::BTreeSet, pin::Pin, sync::Arc, time::Duration};
 
-use accede_link::context::TransactionContext;
 use accede_proto::Xid;
 use sqlx::FromRow as _;
 use tokio::{sync::OnceCell, time::timeout};
@@ -267,12 +267,13 @@ impl Proxied {
     /// The statements that make an open local transaction join `to`, for example as a branch of a
     /// global transaction. They fail if it has already written in another scope. `from` is its
     /// current scope, or `None` if it has not run any work. The last statement returns the backend
-    /// process id and the snapshot.
+    /// process id, the snapshot and the isolation level.
     #[must_use]
     pub fn join(&self, from: Option<Scope>, to: Scope) -> Vec<Request> {
         // A shortcut may need the snapshot before the proxy has received it.
         let join = "SELECT pg_catalog.pg_backend_pid(),
-            pg_catalog.set_config('accede.snapshot', accede_capture.start(nullif($1, ''), $2, $3, true), true)";
+            pg_catalog.set_config('accede.snapshot', accede_capture.start(nullif($1, ''), $2, $3, true), true),
+            pg_catalog.current_setting('transaction_isolation')";
         let values = vec![to.text(), self.lock_timeout(), from.is_some().to_string()];
         vec![(join.to_owned(), values)]
     }
@@ -341,10 +342,10 @@ impl Proxied {
             Mode::At => Ending::Recorded,
             Mode::Xa => Ending::Prepared,
         };
-        let kind = match scope {
-            Scope::Global(xid) => Kind::Branch(TransactionContext::new(xid)),
-            Scope::Plain | Scope::Local | Scope::Closed => Kind::Checked(None),
-        };
+        let kind = Kind::of_client(match scope {
+            Scope::Global(xid) => Some(xid),
+            Scope::Plain | Scope::Local | Scope::Closed => None,
+        });
         let mut branch = Branch::new(kind, &self.pool, ending).expect("neither kind is plain");
         branch.basis.snapshot = snapshot.and_then(Snapshot::parse);
         let first = branch

@@ -266,7 +266,9 @@ impl AtPool {
         if let Some(snapshot) = snapshot {
             basis.snapshot = Some(snapshot.clone());
             self.first_reads().note(xid, snapshot);
-            (self.first_reads()).note_source(Some(xid), &mut basis, access.reads.clone());
+            if !self.guards_searches() {
+                (self.first_reads()).note_source(Some(xid), &mut basis, access.reads.clone());
+            }
         }
         Ok(())
     }

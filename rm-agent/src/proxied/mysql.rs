@@ -5,7 +5,10 @@ use std::{borrow::Cow, ops::Range};
 use super::Token;
 pub use crate::{
     at::access::Migration,
-    engine::transaction::answer::{Answer, AnswerNotes},
+    engine::{
+        searches::Reader,
+        transaction::answer::{Answer, AnswerNotes},
+    },
     mariadb::proxied::{Loan, Ordinary, Parameter, ROLLBACK, Work, count_undos, forget_tables},
 };
 use crate::{

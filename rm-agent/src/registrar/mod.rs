@@ -5,13 +5,14 @@
 
 mod error;
 pub(crate) mod held;
+pub(crate) mod quiet;
 pub(crate) mod turns;
 
 use std::{sync::Arc, time::Duration};
 
 use accede_proto::{
     Xid,
-    v1::{LockWaitsSeen, Mode, Victim},
+    v1::{AskWriters, AwaitWriters, AwaitedWriters, LockWaitsSeen, Mode, Victim, Writers},
 };
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
@@ -266,17 +267,31 @@ pub trait Registrar: Send + Sync + 'static {
         Box::pin(std::future::ready(Vec::new()))
     }
 
-    /// Lists at least the branches that can still undo rows of these tables, if the coordinator can tell.
+    /// Lists at least the branches that can still undo rows of some tables, if the coordinator can tell.
     /// It is not part of this crate's stable API.
     #[doc(hidden)]
-    fn writers<'a>(
-        &'a self,
-        resource: &'a str,
-        tables: Vec<String>,
-    ) -> BoxFuture<'a, Option<Vec<(u64, u32)>>> {
-        let _ = resource;
-        drop(tables);
+    fn writers(&self, question: AskWriters) -> BoxFuture<'_, Option<Writers>> {
+        drop(question);
         Box::pin(std::future::ready(None))
+    }
+
+    /// Waits for the writers whose rows match a search, and for a lost coordinator up to `patience`. It
+    /// is not part of this crate's stable API.
+    #[doc(hidden)]
+    fn await_writers(
+        &self,
+        request: AwaitWriters,
+        patience: Duration,
+    ) -> BoxFuture<'_, Result<AwaitedWriters, Refused>> {
+        drop((request, patience));
+        let refused = Refused::new(RefusalCode::Invalid, "only an agent can wait for writers");
+        Box::pin(std::future::ready(Err(refused)))
+    }
+
+    /// Present if searches wait for undecided rows. It is not part of this crate's stable API.
+    #[doc(hidden)]
+    fn quiet_tables(&self) -> Option<&quiet::QuietTables> {
+        None
     }
 
     /// Whether the coordinator can be reached now. It is not part of this crate's stable API.

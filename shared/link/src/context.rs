@@ -52,6 +52,10 @@ pub struct TransactionContext {
     /// The number of the [part](part::Part) that work reports to, or zero. Outside a transaction, it
     /// tells requests and jobs apart.
     part: u64,
+    /// In a [`local`] block, the number of the request or the job around it, or zero.
+    enclosing_work: u64,
+    /// It serves a request without an XID whose method is GET, HEAD or OPTIONS.
+    is_page: bool,
 }
 
 impl PartialEq for TransactionContext {
@@ -95,6 +99,8 @@ impl TransactionContext {
             deadline: None,
             role: Role::Member,
             part: 0,
+            enclosing_work: 0,
+            is_page: false,
         }
     }
 
@@ -107,6 +113,8 @@ impl TransactionContext {
             deadline: None,
             role: Role::Outside { is_awaited, local },
             part: 0,
+            enclosing_work: 0,
+            is_page: false,
         }
     }
 
@@ -116,6 +124,10 @@ impl TransactionContext {
             part: part::next_number(),
             ..Self::outside(None, local)
         }
+    }
+
+    pub(crate) fn for_page(self, is_page: bool) -> Self {
+        Self { is_page, ..self }
     }
 
     pub(crate) fn is_inside(&self) -> bool {
@@ -256,6 +268,24 @@ pub fn of_lost_request() -> Option<TransactionContext> {
     stored().filter(|_| local_kind() == Local::Lost)
 }
 
+/// Whether the task's queries may wait for undecided rows. A page must not hang behind a slow transaction,
+/// and a transaction must not wait for itself.
+#[doc(hidden)]
+#[must_use]
+pub fn reads_wait() -> bool {
+    waiting_xid().is_none() && !stored().is_some_and(|context| context.is_page)
+}
+
+/// The number of the request or the job without an XID that the task runs.
+#[doc(hidden)]
+#[must_use]
+pub fn ordinary_work() -> Option<u64> {
+    let context = stored().filter(|context| !context.is_inside())?;
+    [context.part, context.enclosing_work]
+        .into_iter()
+        .find(|number| *number != 0)
+}
+
 fn local_kind() -> Local {
     match stored().map(|context| context.role) {
         Some(Role::Outside { local, .. }) => local,
@@ -334,10 +364,12 @@ pub fn suspend<F: Future>(future: F) -> Scoped<F> {
 /// for rows that a global transaction may still undo, so it must not write a row that the caller's
 /// transaction has written.
 pub fn local<F: Future>(future: F) -> Scoped<F> {
-    scope(
-        Some(TransactionContext::outside(waiting_xid(), Local::Chosen)),
-        future,
-    )
+    let is_page = stored().is_some_and(|context| context.is_page);
+    let context = TransactionContext {
+        enclosing_work: ordinary_work().unwrap_or(0),
+        ..TransactionContext::outside(waiting_xid(), Local::Chosen)
+    };
+    scope(Some(context.for_page(is_page)), future)
 }
 
 /// Marks work that needs no transaction, such as a scheduled job or a queue's worker.

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use clap::{ArgAction, Args};
 
 use super::{
-    HeldReads, MySqlOptions, ProxyMode, Settings, proxy::table_and_trigger, values::listen_address,
+    MySqlOptions, ProxyMode, Reads, Settings, proxy::table_and_trigger, values::listen_address,
 };
 
 /// The arguments of `accede dev`.
@@ -39,9 +39,9 @@ pub(crate) struct Dev {
     /// How a local transaction ends inside a global one. MySQL and MariaDB have only `at`.
     #[arg(long, value_enum, default_value_t = ProxyMode::At, requires = "database")]
     pub(crate) mode: ProxyMode,
-    /// With --mode held, what a read does about rows that are undecided. [default: wait]
+    /// What a search does about rows that are undecided. [default: wait]
     #[arg(long, value_enum, value_name = "RULE")]
-    pub(crate) reads: Option<HeldReads>,
+    pub(crate) reads: Option<Reads>,
     /// With --mode held, commit the database of this name last, without preparing. Without a name, each one.
     #[arg(long, value_name = "NAME", num_args = 0..=1, default_missing_value = "")]
     pub(crate) commit_last: Option<String>,

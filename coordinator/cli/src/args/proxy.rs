@@ -56,6 +56,9 @@ pub(crate) struct Proxy {
     /// The maximum number of client connections. Further clients are refused.
     #[arg(long, value_name = "N", default_value_t = 10_000, value_parser = clap::value_parser!(u32).range(1..))]
     pub(crate) max_connections: u32,
+    /// What a search does about rows that an undecided global transaction has changed. [default: wait]
+    #[arg(long, value_enum, value_name = "RULE")]
+    pub(crate) reads: Option<Reads>,
     /// The number of worker threads.
     #[arg(long, value_name = "N", default_value = "1")]
     pub(crate) threads: NonZeroUsize,
@@ -114,9 +117,6 @@ pub(crate) struct HeldOptions {
     /// How long a session is held before its global transaction is rolled back. [default: 60s]
     #[arg(long, value_name = "DURATION", value_parser = max_hold)]
     pub(crate) max_hold: Option<Duration>,
-    /// What a read does about rows that an undecided global transaction has changed. [default: wait]
-    #[arg(long, value_enum, value_name = "RULE")]
-    pub(crate) reads: Option<HeldReads>,
     /// The weakest isolation level of a held session. [default: read-committed]
     #[arg(long, value_enum, value_name = "LEVEL")]
     pub(crate) isolation: Option<HeldIsolation>,
@@ -133,10 +133,10 @@ pub(crate) struct HeldOptions {
 
 /// The values of `accede proxy --reads`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub(crate) enum HeldReads {
-    /// Under an XID or 'local', it waits for the decision, up to --lock-wait.
+pub(crate) enum Reads {
+    /// Under an XID or 'local', it waits for the decision.
     Wait,
-    /// It returns the old rows at once, so a write that builds on it can lose an update.
+    /// It returns at once, so a write that builds on it can lose an update or keep an undone value.
     Nowait,
 }
 

@@ -21,7 +21,7 @@ use super::{
     url::DatabaseUrl,
 };
 use crate::{
-    args::{Dev, HeldReads, MySqlOptions, ProxyMode},
+    args::{Dev, MySqlOptions, ProxyMode, Reads},
     client::Target,
     failure::Failure,
     output, view,
@@ -95,7 +95,7 @@ impl Server {
             let named = &common.given.commit_last;
             held.commits_last = !prepares || named.as_deref() == Some("");
             held.last_database.clone_from(named);
-            held.reads_wait = common.given.reads != Some(HeldReads::Nowait);
+            held.reads_wait = common.given.reads != Some(Reads::Nowait);
             held
         });
         let config = Config {

@@ -45,7 +45,7 @@ const LISTED: &[(&str, &str, &str)] = &[
     (
         "AT and XA",
         AGENT,
-        "MAX_XA_SQL_BYTES LOCK_WAIT COMMIT_WITHIN LOCAL_ATTEMPTS",
+        "MAX_XA_SQL_BYTES LOCK_WAIT SEARCH_PATIENCE DOUBTS_KEPT MAX_COMPARED_ROWS COMMIT_WITHIN LOCAL_ATTEMPTS",
     ),
     (
         "AT and XA",

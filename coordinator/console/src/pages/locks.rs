@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use accede_explain::{text, waits};
 use accede_proto::{
     v1::{DatabaseSession, DatabaseWaits, Empty, RowLockStatus, Situation, Waits},
-    waits::QUEUED,
+    waits::is_at_coordinator,
 };
 use maud::{Html, html};
 
@@ -47,7 +47,7 @@ fn in_databases(all: &DatabaseWaits) -> Html {
         html! {
             @if session.xid == 0 { (user(&waits::session(session))) } @else {
                 (parts::xid(session.xid))
-                @if session.state != QUEUED {
+                @if !is_at_coordinator(&session.state) {
                     span.soft { @if session.pid == 0 { " prepared" } @else { " session " (session.pid) } }
                 }
             }

@@ -13,6 +13,7 @@ mod writers;
 use alloc::collections::{BTreeMap, BTreeSet};
 
 pub(crate) use self::lock_request::{LockRequest, Ticket, TicketId};
+pub use self::writers::TableId;
 use self::{
     row::{Queued, Row},
     writers::Writers,

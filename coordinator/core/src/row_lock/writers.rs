@@ -12,18 +12,39 @@ use crate::{
 
 type Branch = (Xid, BranchId);
 
-/// The branches that hold exclusive or escrow locks in each table, by the table's [`id`].
+/// The branches that hold exclusive or escrow locks in each table.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Writers(BTreeSet<(u64, Option<Branch>)>);
+pub(super) struct Writers(BTreeSet<(TableId, Option<Branch>)>);
 
-/// A collision only lists a branch needlessly.
-fn id(resource: &Resource, table: &[u8]) -> u64 {
-    let mut hasher = FoldHasher::default();
-    hasher.write(resource.as_bytes());
-    for byte in table {
-        hasher.write_u64(byte.to_ascii_lowercase().into());
+/// A hash of a resource and a table's name. A collision only lists a branch needlessly.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct TableId(u64);
+
+impl TableId {
+    /// The name has no schema, and the case of ASCII letters is ignored. The empty name stands for all
+    /// tables of the resource.
+    #[must_use]
+    pub fn new(resource: &Resource, name: &[u8]) -> Self {
+        let mut hasher = FoldHasher::default();
+        hasher.write(resource.as_bytes());
+        for byte in name {
+            hasher.write_u64(byte.to_ascii_lowercase().into());
+        }
+        Self(hasher.finish())
     }
-    hasher.finish()
+
+    /// The tables that the holder of these locks has written, and then the id for all tables if it has
+    /// written any.
+    pub fn all_in<'a>(
+        resource: &'a Resource,
+        locks: &'a [RowLock],
+    ) -> impl Iterator<Item = Self> + 'a {
+        // The keys of a table are adjacent.
+        let runs = locks.chunk_by(|one, other| table_of(one) == table_of(other));
+        let any = locks.iter().find_map(table_of).map(|_| &[][..]);
+        let names = runs.filter_map(|run| table_of(&run[0])).chain(any);
+        names.map(|name| Self::new(resource, name))
+    }
 }
 
 /// The table in a key of Accede's agents, which begins with the version 1, and then has the schema and
@@ -37,20 +58,14 @@ fn table_of(lock: &RowLock) -> Option<&[u8]> {
     (lock.mode != LockMode::Shared).then_some(name(rest)?.0)
 }
 
-/// The tables of the locks that count. The keys of a table are adjacent.
-fn tables<'a>(resource: &'a Resource, locks: &'a [RowLock]) -> impl Iterator<Item = u64> + 'a {
-    let runs = locks.chunk_by(|one, other| table_of(one) == table_of(other));
-    runs.filter_map(|run| Some(id(resource, table_of(&run[0])?)))
-}
-
 impl Writers {
     pub(super) fn add(&mut self, branch: Branch, resource: &Resource, locks: &[RowLock]) {
-        let tables = tables(resource, locks);
+        let tables = TableId::all_in(resource, locks);
         self.0.extend(tables.map(|table| (table, Some(branch))));
     }
 
     pub(super) fn remove(&mut self, branch: Branch, resource: &Resource, locks: &[RowLock]) {
-        for table in tables(resource, locks) {
+        for table in TableId::all_in(resource, locks) {
             self.0.remove(&(table, Some(branch)));
         }
     }
@@ -60,7 +75,7 @@ impl Writers {
         resource: &Resource,
         table: &str,
     ) -> impl Iterator<Item = Branch> + use<'_> {
-        let table = id(resource, table.as_bytes());
+        let table = TableId::new(resource, table.as_bytes());
         let following = self.0.range((table, None)..);
         following.map_while(move |&(id, branch)| branch.filter(|_| id == table))
     }
@@ -94,6 +109,7 @@ mod tests {
         writers.add((xid, BranchId(1)), &shop, &first);
         writers.add((xid, BranchId(2)), &shop, &second);
         assert_eq!(writers.of(&shop, "parent").count(), 0);
+        assert_eq!(writers.of(&shop, "").count(), 2);
         assert_eq!(writers.of(&Resource::from("bank"), "stock").count(), 0);
 
         writers.remove((xid, BranchId(1)), &shop, &first);

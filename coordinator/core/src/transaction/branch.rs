@@ -119,6 +119,11 @@ impl Branch {
     pub fn row_locks(&self) -> usize {
         self.locks.len()
     }
+
+    /// The tables in which it can still undo rows.
+    pub fn tables(&self) -> impl Iterator<Item = crate::TableId> {
+        crate::TableId::all_in(&self.resource, &self.locks)
+    }
     /// Returns the payload, which is empty once the branch has ended.
     #[must_use]
     pub fn payload(&self) -> &[u8] {

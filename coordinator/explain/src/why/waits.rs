@@ -2,7 +2,7 @@
 
 use accede_proto::{
     v1::{DatabaseWait, DatabaseWaits},
-    waits::QUEUED,
+    waits::is_at_coordinator,
 };
 
 use super::Why;
@@ -57,7 +57,7 @@ impl Why {
             return;
         }
         let who = match waiter.xid {
-            _ if waiter.state == QUEUED => "it".to_owned(),
+            _ if is_at_coordinator(&waiter.state) => "it".to_owned(),
             0 => format!("plain session {} in turn", waiter.pid),
             _ => format!("its session {}", waiter.pid),
         };

@@ -2,24 +2,26 @@
 
 use std::sync::Arc;
 
-use accede_core::{BranchId, Command, ProcessId, Resource, State, Xid};
+use accede_core::{BranchId, Command, ProcessId, Resource, State, TableId, Xid};
 use accede_proto::v1::{
-    AskWriters, Attached, Backlog, BranchEvent, BranchRequest, Empty, LockWaitsSeen, MessagesSeen,
-    OpenBranchSession, Refusal, UndoMissing, Writers, branch_event, branch_request::Body,
-    refusal::Code,
+    Attached, Backlog, BranchEvent, BranchRequest, Empty, LockWaitsSeen, MessagesSeen,
+    OpenBranchSession, Refusal, UndoMissing, branch_event, branch_request::Body, refusal::Code,
 };
 use tonic::Streaming;
 
-use super::{Incoming, first, held, read_chunk, registry::SessionRegistrations, while_valid};
+use super::{
+    Incoming, first, held, read_chunk, registry::SessionRegistrations, while_valid, writers,
+};
 use crate::{
     access::Caller,
     api::names,
+    clock,
     context::ServerContext,
     dispatch::{
         orders::Promises,
         sessions::{BranchAsk, BranchCall, BranchSession},
     },
-    limits::{ASK_ENDED, RESOURCES_PER_AGENT, WRITERS_LISTED},
+    limits::{ASK_ENDED, RESOURCES_PER_AGENT},
     pipeline::{queue::Job, reply_to::ReplyTo},
     wire::{convert, output::Output, refusal, submit_error::SubmitError},
 };
@@ -72,6 +74,7 @@ async fn open(
         orders: Arc::clone(&context.orders),
         metrics: Arc::clone(&context.metrics),
         victims: Arc::clone(&context.victims),
+        written_tables: Arc::clone(&context.written_tables),
     };
     let Some(Body::Open(open)) = opening.body else {
         let text = "the first request of a session must be its opening frame";
@@ -171,7 +174,11 @@ struct Reader {
 }
 
 impl Reader {
-    async fn read(&mut self, context: &ServerContext, requests: &mut Streaming<BranchRequest>) {
+    async fn read(
+        &mut self,
+        context: &Arc<ServerContext>,
+        requests: &mut Streaming<BranchRequest>,
+    ) {
         let mut buffer = Vec::new();
         let mut jobs = Vec::new();
         loop {
@@ -220,7 +227,7 @@ impl Reader {
     /// log. Returns `None` if the request needs no job.
     fn job(
         &mut self,
-        context: &ServerContext,
+        context: &Arc<ServerContext>,
         request: BranchRequest,
     ) -> Result<Option<Job>, Box<Refusal>> {
         let tag = request.tag;
@@ -236,13 +243,14 @@ impl Reader {
             Some(Body::Register(wire)) => {
                 let resource = self.resource(&wire.resource)?;
                 let join = convert::register(&wire, self.session.agent, Arc::clone(&resource))?;
-                let ask = BranchAsk::Join(join.xid, resource);
+                let tables = TableId::all_in(&resource, &join.locks).collect();
+                let ask = BranchAsk::Join(join.xid, resource, tables);
                 job(Command::RegisterBranch(join), ask)
             }
             Some(Body::Hold(wire)) => {
                 let resource = self.resource(&wire.resource)?;
                 let hold = convert::hold(wire, self.session.agent, Arc::clone(&resource))?;
-                let ask = BranchAsk::Join(hold.xid, resource);
+                let ask = BranchAsk::Join(hold.xid, resource, Vec::new());
                 job(Command::HoldBranch(hold), ask)
             }
             Some(Body::CheckLocks(wire)) => {
@@ -254,7 +262,7 @@ impl Reader {
                         .lock_waits
                         .note_ordinary(now, &resource, &check.locks);
                 }
-                let ask = BranchAsk::Join(check.xid, resource);
+                let ask = BranchAsk::Join(check.xid, resource, Vec::new());
                 job(Command::CheckLocks(check), ask)
             }
             Some(Body::Done(wire)) => {
@@ -286,6 +294,8 @@ impl Reader {
                         .in_progress(agent, finish.xid, finish.branch);
                     return Ok(None);
                 }
+                let branch = (finish.xid, finish.branch);
+                (context.written_tables).note_finished(&context.state.read(), branch, clock::now());
                 let ask = BranchAsk::Finish {
                     xid: finish.xid,
                     branch: finish.branch,
@@ -326,7 +336,14 @@ impl Reader {
                 };
                 self.ask_about(tag, &wire.xids, standing).map(Some)
             }
-            Some(Body::AskWriters(wire)) => self.ask_writers(tag, wire).map(Some),
+            Some(Body::AskWriters(wire)) => {
+                let call = self.about_writers(context, tag, &wire.resource)?;
+                call.ask(wire)
+            }
+            Some(Body::AwaitWriters(wire)) => {
+                let call = self.about_writers(context, tag, &wire.resource)?;
+                call.wait(wire).map(|()| None)
+            }
             Some(Body::PromisesSeen(wire)) => {
                 let resource = self.resource(&wire.resource)?;
                 let seen = Promises {
@@ -467,23 +484,17 @@ impl Reader {
         })))
     }
 
-    fn ask_writers(&self, tag: u64, wire: AskWriters) -> Result<Job, Box<Refusal>> {
-        convert::at_most("the list of tables", wire.tables.len(), ASK_ENDED)?;
-        let (resource, session) = (self.resource(&wire.resource)?, Arc::clone(&self.session));
-        let writers = move |state: &State| {
-            let all =
-                (wire.tables.iter()).flat_map(|table| state.writers_of_table(&resource, table));
-            let mut all = all.map(|(xid, BranchId(branch))| (xid.get(), branch));
-            let (xids, branches) = all.by_ref().take(WRITERS_LISTED).unzip();
-            branch_event::Body::Writers(Writers {
-                xids,
-                branches,
-                are_too_many: all.next().is_some(),
-            })
-        };
-        Ok(Job::Read(Box::new(move |state| match state {
-            Ok(state) => session.push(tag, writers(state)),
-            Err(error) => session.refuse(tag, refusal::of_submit_error(&error)),
-        })))
+    fn about_writers(
+        &self,
+        context: &Arc<ServerContext>,
+        tag: u64,
+        resource: &str,
+    ) -> Result<writers::Call, Box<Refusal>> {
+        Ok(writers::Call {
+            context: Arc::clone(context),
+            session: Arc::clone(&self.session),
+            tag,
+            resource: self.resource(resource)?,
+        })
     }
 }

@@ -30,6 +30,7 @@ pub(crate) mod transactions;
 mod transactions_session;
 mod turns;
 mod undos;
+mod writers;
 
 use std::{
     pin::Pin,

@@ -3,13 +3,13 @@
 
 use std::sync::Arc;
 
-use accede_core::{Attempt, BranchId, Epoch, ProcessId, Rejection, Reply, Resource, Xid};
+use accede_core::{Attempt, BranchId, Epoch, ProcessId, Rejection, Reply, Resource, TableId, Xid};
 use accede_proto::v1::{
     BeginRefused, BegunThrough, BranchEvent, Empty, Held, Holder, Outcome, TransactionEvent,
     branch_event, transaction_event,
 };
 use bytes::Bytes;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep_until};
 use tonic::Status;
 
 use crate::{
@@ -23,6 +23,7 @@ use crate::{
         refusal,
         submit_error::{Answer, SubmitError},
     },
+    written_tables::WrittenTables,
 };
 
 /// A transaction manager's session.
@@ -167,13 +168,14 @@ pub(crate) struct BranchSession {
     pub(crate) orders: Arc<Orders>,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) victims: Arc<DeadlockVictims>,
+    pub(crate) written_tables: Arc<WrittenTables>,
 }
 
 /// The kind of a resource manager's request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum BranchAsk {
-    /// Register a branch or check row locks.
-    Join(Xid, Resource),
+    /// Register a branch that has written these tables, or check row locks.
+    Join(Xid, Resource, Vec<TableId>),
     /// Record how phase one ended.
     Note(Xid),
     /// Publish messages. The field lists the request's messages that were already refused during
@@ -216,7 +218,7 @@ impl BranchCall {
     pub(crate) fn answer(self, answer: Answer) {
         let Self { session, tag, ask } = self;
         let xid = match &ask {
-            BranchAsk::Join(xid, _) | BranchAsk::Note(xid) => Some(*xid),
+            BranchAsk::Join(xid, ..) | BranchAsk::Note(xid) => Some(*xid),
             BranchAsk::Publish(_) | BranchAsk::PrepareMessage => None,
             BranchAsk::Finish {
                 xid,
@@ -240,7 +242,7 @@ impl BranchCall {
         }
         match (ask, answer) {
             (
-                BranchAsk::Join(..),
+                BranchAsk::Join(.., tables),
                 Ok(Reply::Registered {
                     branch,
                     give_up_ms,
@@ -248,7 +250,18 @@ impl BranchCall {
                 }),
             ) => {
                 let registered = convert::registered(branch, give_up_ms, keep_open);
-                session.push(tag, branch_event::Body::Registered(registered));
+                let registered = branch_event::Body::Registered(registered);
+                match (session.written_tables).note_registration(
+                    session.agent,
+                    &tables,
+                    clock::now(),
+                ) {
+                    None => session.push(tag, registered),
+                    Some(until) => drop(tokio::spawn(async move {
+                        sleep_until(until).await;
+                        session.push(tag, registered);
+                    })),
+                }
             }
             (
                 BranchAsk::Join(..),
@@ -291,7 +304,7 @@ impl BranchCall {
                 let prepared = accede_proto::v1::MessagePrepared { xid: xid.get() };
                 session.push(tag, branch_event::Body::MessagePrepared(prepared));
             }
-            (BranchAsk::Join(joining, resource), other) => {
+            (BranchAsk::Join(joining, resource, _), other) => {
                 if matches!(other, Ok(Reply::Refused(Rejection::Deadlock { .. }))) {
                     session.victims.note(joining);
                 }

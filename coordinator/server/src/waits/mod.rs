@@ -1,6 +1,6 @@
 //! Who blocks whom in the databases, as proxies with held sessions report it, and the deadlocks
-//! that no single database can see. Waits for the services' connection pools and for [`turns`] at
-//! rows are kept here too.
+//! that no single database can see. Waits for the services' connection pools, for [`turns`] at
+//! rows and of [`searches`] are kept here too.
 //!
 //! Reports live only in the leader's memory and expire. A victim is rolled back with the same
 //! command as a branch that has failed, so the log and the state machine know nothing of this.
@@ -8,6 +8,7 @@
 mod graph;
 mod pools;
 mod report;
+mod searches;
 #[cfg(test)]
 mod tests;
 mod turns;
@@ -21,16 +22,18 @@ use accede_core::{
 use accede_proto::{
     retryable,
     v1::{
-        DatabaseSession, DatabaseWait, DatabaseWaits, LockWaitsSeen, PoolAdvice, PoolReport,
-        TurnEvent, Victim, Victims,
+        AwaitedWriters, DatabaseSession, DatabaseWait, DatabaseWaits, LockWaitsSeen, PoolAdvice,
+        PoolReport, TurnEvent, Victim, Victims,
     },
 };
 use parking_lot::Mutex;
 
+pub(crate) use self::searches::{Search, SearchId};
 use self::{
     graph::Graph,
     pools::Pools,
     report::Report,
+    searches::Searches,
     turns::{Turns, View},
 };
 use crate::{
@@ -61,6 +64,7 @@ struct Table {
     victims: HashMap<Xid, Timestamp>,
     pools: Pools,
     turns: Turns,
+    searches: Searches,
 }
 
 /// The waits in all databases, for the metrics.
@@ -135,6 +139,7 @@ impl LockWaits {
             let mut table = self.table.lock();
             table.pools.note_blocked(xid, now);
             table.turns.note_blocked(xid, None, now);
+            table.searches.note_blocked(xid);
         }
     }
 
@@ -153,7 +158,9 @@ impl LockWaits {
             let behind = blockers.map(|blocker| blocker.xid).max()?;
             Some((Arc::clone(&report.resource), behind))
         });
-        in_database.or_else(|| table.turns.first_wait(xid))
+        in_database
+            .or_else(|| table.turns.first_wait(xid))
+            .or_else(|| table.searches.first_wait(xid))
     }
 
     /// The waits of a transaction and of those that it blocks, or all waits.
@@ -180,12 +187,13 @@ impl LockWaits {
             blocker: Some(without_blockers(blocker)),
         });
         let for_pool = of.and_then(|xid| table.pools.describe(xid, now));
-        let mut for_turns = table.turns.describe(of, now);
+        let mut for_rows = table.turns.describe(of, now);
+        for_rows.extend(table.searches.describe(of, now));
         let more = |count: usize| count.saturating_sub(DATABASE_WAITS_SHOWN) as u64;
-        let more = more(all.len()) + more(for_turns.len());
-        for_turns.truncate(DATABASE_WAITS_SHOWN);
+        let more = more(all.len()) + more(for_rows.len());
+        for_rows.truncate(DATABASE_WAITS_SHOWN);
         DatabaseWaits {
-            waits: for_pool.into_iter().chain(for_turns).chain(waits).collect(),
+            waits: for_pool.into_iter().chain(for_rows).chain(waits).collect(),
             more,
         }
     }
@@ -241,11 +249,13 @@ impl LockWaits {
         self.with_turns(state, |turns, view| turns.give_back(ticket, view, now));
     }
 
-    /// Ends the turns of a transaction that is decided to commit, has ended or is stuck.
+    /// Ends the turns of a transaction that is decided to commit, has ended or is stuck, and wakes the
+    /// searches that wait for it.
     pub(crate) fn end_turns(&self, state: &State, now: Timestamp, xid: Xid, is_rolled_back: bool) {
         self.with_turns(state, |turns, view| {
             turns.end((xid, is_rolled_back), view, now)
         });
+        self.table.lock().searches.wake(xid);
     }
 
     /// Notes which sessions of its database block a transaction.
@@ -276,6 +286,37 @@ impl LockWaits {
     /// Notes that a write outside any global transaction checks these row locks.
     pub(crate) fn note_ordinary(&self, now: Timestamp, resource: &Resource, keys: &[LockKey]) {
         self.table.lock().turns.note_ordinary(resource, keys, now);
+    }
+}
+
+/// The searches that wait for undecided rows.
+impl LockWaits {
+    pub(crate) fn begin_search(&self, id: SearchId, search: Search) {
+        self.table.lock().searches.begin(id, search);
+    }
+
+    /// Ends a search's wait and returns its outcome, if it `is_overdue` or need not go on. A wait that a
+    /// leadership change has ended has none.
+    pub(crate) fn review_search(
+        &self,
+        (state, now): (&State, Timestamp),
+        id: SearchId,
+        was_undone: impl Fn(Xid) -> bool,
+        is_overdue: bool,
+    ) -> Option<AwaitedWriters> {
+        let Table {
+            reports,
+            turns,
+            searches,
+            ..
+        } = &mut *self.table.lock();
+        let databases = &latest(reports, now, DEADLOCK_REPORT_AGE_MS);
+        searches.review(
+            id,
+            (&View { state, databases }, turns),
+            was_undone,
+            is_overdue,
+        )
     }
 }
 

@@ -229,6 +229,11 @@ impl Turns {
         Some((Arc::clone(&row.resource), holder(queue).xid))
     }
 
+    /// The transactions that are ahead of this one in its queues.
+    pub(super) fn ahead_of(&self, xid: Xid) -> impl Iterator<Item = Xid> {
+        self.queues.ahead_of(xid)
+    }
+
     /// Whether others wait for a turn of this transaction.
     pub(super) fn is_awaited(&self, xid: Xid) -> bool {
         let is_ahead = |queue: &Queue| queue.ahead().any(|writer| writer.xid() == Some(xid));

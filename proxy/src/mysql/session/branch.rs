@@ -125,6 +125,11 @@ impl Session<'_> {
     ) -> Result<Work<'w>, Failure> {
         self.check_not_aborted()?;
         self.lend().await?;
+        if let Some(lender) = &mut self.lender {
+            lender
+                .loan
+                .set_reader(self.reader, self.own_level.map(|it| it.repeats_reads));
+        }
         // A write could commit by itself, without an undo record.
         if self.has_lost_branch().await? {
             return Err(fatal("the database has ended the branch's transaction"));
@@ -135,7 +140,10 @@ impl Session<'_> {
             (self.scope.xid(), self.remnants.snapshot, &mut self.lender)
             && snapshot.recorded_for != Some(xid)
         {
-            lender.loan.inherit_snapshot(xid, snapshot.undos).await?;
+            lender
+                .loan
+                .inherit_snapshot(xid, snapshot.undos, snapshot.since)
+                .await?;
         }
         Ok(Work {
             xid: self.scope.xid(),
@@ -163,19 +171,6 @@ impl Session<'_> {
             Err(failure) => self.settle(Err(failure), work.is_in_transaction).await,
             only_reads => only_reads,
         }
-    }
-
-    pub(super) async fn before_read(
-        &mut self,
-        sql: &str,
-        request: &Request,
-    ) -> Result<(), Failure> {
-        if self.scope.xid().is_none() {
-            return Ok(());
-        }
-        let work = self.work(sql, request.id.map(|_| &[][..])).await?;
-        let ready = lend!(self, loan => loan.before_read(work));
-        self.settle(ready, work.is_in_transaction).await
     }
 
     /// Runs a write, a locking read or a savepoint command, and answers it.

@@ -1,6 +1,7 @@
-//! Answers the statements about `accede.xid` and `accede.state`, which the server does not know.
+//! Answers the statements about `accede.xid`, `accede.reads` and `accede.state`, which the server does not know.
 
 use accede_proxy_wire::{Scope, State, mysql::answer::Correction};
+use accede_rm_agent::proxied::mysql::Reader;
 
 use super::{Session, statement::Request};
 use crate::mysql::{classify::Kind, failure::Failure, link::query_command};
@@ -14,6 +15,11 @@ impl Session<'_> {
         let (name, value) = match (kind, self.scope) {
             (Kind::SetScope(scope), _) => {
                 self.set_scope(scope?).await?;
+                self.reader = Reader::default();
+                return self.answer(&[], Correction::default(), request).await;
+            }
+            (Kind::SetReads(wait), _) => {
+                self.reader = Reader::of_client(wait?);
                 return self.answer(&[], Correction::default(), request).await;
             }
             (Kind::ShowState, _) => ("state", self.state().await?.name().to_owned()),

@@ -46,6 +46,7 @@ impl Session<'_> {
         // The server knows no `accede.xid`, but the client needs a statement's id.
         match statement::own_kind(&sql) {
             Some(Kind::SetScope(scope)) => request = scope.map(|_| Bytes::from("\x16DO 0"))?,
+            Some(Kind::SetReads(wait)) => request = wait.map(|_| Bytes::from("\x16DO 0"))?,
             Some(_) => {
                 return Err(Error::own(codes::NOT_PREPARABLE, "send this SHOW as text").into());
             }

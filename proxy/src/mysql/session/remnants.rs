@@ -34,6 +34,7 @@ pub(super) struct Remnants {
 pub(super) struct Snapshot {
     /// The transaction sees at least this many undos.
     pub(super) undos: i64,
+    pub(super) since: std::time::Instant,
     /// The XID under which the agent has recorded that read itself.
     pub(super) recorded_for: Option<Xid>,
 }
@@ -155,6 +156,7 @@ impl Session<'_> {
         let recorded_for = self.scope.xid().filter(|_| kind == Kind::Query);
         self.remnants.snapshot = Some(Snapshot {
             undos,
+            since: crate::clock::now(),
             recorded_for,
         });
         Ok(())

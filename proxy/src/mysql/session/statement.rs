@@ -2,7 +2,7 @@
 //!
 //! | The statement | Without an XID | Under an XID | `local` | `closed` |
 //! |---|---|---|---|---|
-//! | only reads | relayed | relayed | relayed | relayed |
+//! | only reads | relayed | relayed after a review | the same | the same |
 //! | writes or locks rows | refused if it writes | run by the agent | relayed after a wait | refused |
 //! | commits | relayed | commits the branch | relayed | relayed |
 //! | is anything else | refused if it destroys rows | refused | relayed, after a wait if it may write | refused |
@@ -81,7 +81,7 @@ pub(super) fn own_kind(sql: &[u8]) -> Option<Kind> {
     let [piece] = <[Piece; 1]>::try_from(read(sql, false).ok()?.1).ok()?;
     matches!(
         piece.kind,
-        Kind::SetScope(_) | Kind::ShowScope | Kind::ShowState
+        Kind::SetScope(_) | Kind::SetReads(_) | Kind::ShowScope | Kind::ShowState
     )
     .then_some(piece.kind)
 }
@@ -229,6 +229,7 @@ impl Session<'_> {
         }
         let had_plain_work = self.has_plain_work;
         for kind in &kinds {
+            self.note_isolation(kind, sql);
             match kind {
                 Kind::Write => self.has_plain_work = true,
                 Kind::Begin | Kind::Commit { .. } | Kind::Rollback => self.has_plain_work = false,
@@ -392,6 +393,7 @@ impl Session<'_> {
     ) -> Result<bool, Failure> {
         let text = &sql[piece.start..piece.span.end];
         self.is_writing = piece.kind == Kind::Write;
+        self.note_isolation(&piece.kind, text.as_bytes());
         match piece.kind {
             Kind::Rollback => self.judge(Writes::end).await,
             _ if self.aborted.is_some() => {}
@@ -430,7 +432,7 @@ impl Session<'_> {
             }
             Kind::Savepoint if !self.has_branch() => self.check_not_aborted()?,
             Kind::Query if self.only_reads(text, request).await? => {
-                self.before_read(text, request).await?;
+                return Ok(Box::pin(self.read(text, request)).await?.error.is_none());
             }
             Kind::Query | Kind::Write if self.scope == Scope::Local => {
                 return Box::pin(self.local_piece(text, piece, request)).await;
@@ -438,8 +440,8 @@ impl Session<'_> {
             Kind::Query | Kind::Write | Kind::Savepoint => {
                 return self.run_in_agent(text, piece, request).await.map(|()| true);
             }
-            Kind::SetScope(_) | Kind::ShowScope | Kind::ShowState => {
-                let message = "accede.xid and accede.state cannot share a text with other statements; send each on its own";
+            Kind::SetScope(_) | Kind::SetReads(_) | Kind::ShowScope | Kind::ShowState => {
+                let message = "accede.xid, accede.reads and accede.state cannot share a text with other statements; send each on its own";
                 return Err(Error::unsupported(message).into());
             }
             Kind::Rollback | Kind::ShowWarnings | Kind::Kill(_) | Kind::Other(_) => {}

@@ -19,7 +19,7 @@ use bytes::Bytes;
 use crate::{
     limits::{LONG_TEXT_BYTES, MAX_WAITING_STATEMENTS, RECENT_KINDS},
     postgres::{
-        classify::{is_standalone, own_setting, refusal, xid_change},
+        classify::{is_standalone, reads_change, refusal, xid_change},
         statements::{self, Scanned, control},
     },
 };
@@ -239,18 +239,12 @@ fn with_kind(sql: Sql, tokens: Tokens<'_>) -> Sql {
             .flatten()
             .map(|at| at + 1)
     });
-    let kind = if let Some(value) = own_setting(tokens, "reads") {
-        match value {
-            _ if tokens.is(1, "local") => Kind::Invalid(refusal(
-                "accede.reads lasts until the next SET accede.xid; leave out LOCAL",
-            )),
-            "" | "wait" | "nowait" => Kind::SetReads {
-                waits: value != "nowait",
+    let kind = if let Some(change) = reads_change(tokens) {
+        match change {
+            Statement::Invalid(error) => Kind::Invalid(error),
+            change => Kind::SetReads {
+                waits: change == Statement::SetReads(true),
             },
-            _ => Kind::Invalid(ErrorResponse::new(
-                codes::INVALID_PARAMETER_VALUE,
-                "invalid value for accede.reads; use 'wait' or 'nowait'",
-            )),
         }
     } else if tokens.0.is_empty() {
         Kind::Empty

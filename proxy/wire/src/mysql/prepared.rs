@@ -50,6 +50,12 @@ impl Prepared {
         }
     }
 
+    /// Whether the client has sent values for the next execution in advance.
+    #[must_use]
+    pub fn has_long_data(&self) -> bool {
+        !self.long_data.is_empty() || self.has_forwarded_data
+    }
+
     /// Holds a COM_STMT_SEND_LONG_DATA back until the execution, or drops one that is `None`
     /// because it was too long. It has no response, so the execution reports that.
     pub fn hold(&mut self, command: Option<Bytes>) {

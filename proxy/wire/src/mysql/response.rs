@@ -169,6 +169,20 @@ impl Response {
         }
     }
 
+    /// Looks ahead for the first packet in `input` that is a row, or ends a result.
+    #[must_use]
+    pub fn first_outcome(&self, mut input: &[u8]) -> Option<Part> {
+        let mut response = self.clone();
+        loop {
+            let length = packet::length(input)?;
+            let head = input.get(HEADER_BYTES..HEADER_BYTES + length.min(HEAD_BYTES))?;
+            match response.follow(head, length).unwrap_or(Part::Error) {
+                Part::Column | Part::Other => input = input.get(HEADER_BYTES + length..)?,
+                outcome => return Some(outcome),
+            }
+        }
+    }
+
     /// Whether [`scan`](Self::scan) has passed on the whole request for a file.
     #[must_use]
     pub fn is_file_due(&self) -> bool {

@@ -6,7 +6,10 @@
 
 use std::collections::{HashMap, VecDeque};
 
-use crate::{ErrorResponse, Statement, limits, postgres::codes};
+use crate::{
+    ErrorResponse, Statement, limits,
+    postgres::{codes, message::string},
+};
 
 /// PostgreSQL truncates the names of prepared statements and portals to this length.
 const NAME_BYTES: usize = 63;
@@ -22,7 +25,7 @@ pub(crate) enum Space {
 pub(crate) struct Names {
     /// The names that the server has confirmed, with one map for each [`Space`].
     confirmed: [HashMap<Box<[u8]>, Statement>; 2],
-    /// The texts of the confirmed prepared statements, as far as they are known.
+    /// The texts and parameter types of the confirmed prepared statements, as far as they are known.
     texts: HashMap<Box<[u8]>, Box<[u8]>>,
     unconfirmed: VecDeque<Change>,
 }
@@ -45,24 +48,29 @@ impl Names {
         newest_first.find(|change| change.space == space && *change.name == *name)
     }
 
-    /// The text of a prepared statement, if it is known.
-    pub(crate) fn text(&self, name: &[u8]) -> Option<&[u8]> {
+    /// The text and the parameter types of a prepared statement, if they are known.
+    pub(crate) fn text_and_types(&self, name: &[u8]) -> Option<(&[u8], &[u8])> {
         let name = significant(name);
-        match self.last_change(Space::Prepared, name) {
+        let known = match self.last_change(Space::Prepared, name) {
             Some(change) => change.text.as_deref(),
             None => self.texts.get(name).map(Box::as_ref),
-        }
+        };
+        known.map(string)
     }
 
-    /// Like [`change`](Self::change), for a Parse with this text.
+    /// Like [`change`](Self::change), for a Parse that ends with this text and its parameter types.
     pub(crate) fn prepare(
         &self,
         name: &[u8],
         to: &Statement,
         text: Option<&[u8]>,
     ) -> Option<Change> {
-        let fits =
-            |text: &&[u8]| text.len() <= limits::HEAD_BYTES && self.texts.len() < limits::MAX_NAMES;
+        // Without its text, a query would wait for all undecided rows.
+        let most = match to {
+            Statement::Write | Statement::LabeledWrite(_) => limits::HEAD_BYTES,
+            _ => limits::KEPT_QUERY_BYTES,
+        };
+        let fits = |text: &&[u8]| text.len() <= most && self.texts.len() < limits::MAX_NAMES;
         let change = self.change(Space::Prepared, name, to);
         let Some(text) = text.filter(fits) else {
             return change;
@@ -90,7 +98,7 @@ impl Names {
         };
         let is_change = *to != Statement::Work
             || self.find(space, name).is_some()
-            || space == Space::Prepared && self.text(name).is_some();
+            || space == Space::Prepared && self.text_and_types(name).is_some();
         is_change.then(|| Change::new(space, name, to.clone()))
     }
 

@@ -6,6 +6,7 @@ mod client;
 mod commit;
 mod losses;
 mod output;
+mod review;
 mod script;
 mod server;
 mod shortcut;
@@ -21,8 +22,8 @@ use bytes::{Buf as _, BytesMut};
 
 pub use self::commit::Rows;
 use self::{
-    begin::Begin, buffered::Buffered, commit::Commit, script::Script, shortcut::Shortcut,
-    skip::Skip, turns::Turn,
+    begin::Begin, buffered::Buffered, commit::Commit, review::Review, script::Script,
+    shortcut::Shortcut, skip::Skip, turns::Turn,
 };
 pub(crate) use self::{client::large_objects, output::REFUSED};
 use crate::{
@@ -160,7 +161,8 @@ impl Rest {
 ///    Do the same for a transaction from [`check_wanted`](Self::check_wanted), unless
 ///    [`take_failure`](Self::take_failure) shows that its commit has already failed.
 /// 3. If [`lock_wanted`](Self::lock_wanted) returns names, look at those tables, and start over.
-///    Also start over after answering [`rewrite_wanted`](Self::rewrite_wanted).
+///    Also start over after answering [`rewrite_wanted`](Self::rewrite_wanted) or
+///    [`review_wanted`](Self::review_wanted).
 ///    While it [`awaits_turn`](Self::awaits_turn), go on until you can [`end_wait`](Self::end_wait).
 /// 4. Write the output in [`io`](Self::io), and read the input that the session wants.
 #[derive(Debug)]
@@ -187,6 +189,7 @@ pub struct Session<R> {
     buffered: Buffered,
     commit: Option<Commit>,
     shortcut: Option<Shortcut>,
+    review: Review,
     script: Script,
     skip: Skip,
     lock: Lock,
@@ -235,6 +238,7 @@ impl<R: Rules> Session<R> {
             buffered: Buffered::default(),
             commit: None,
             shortcut: None,
+            review: Review::default(),
             script: Script::default(),
             skip: Skip::None,
             lock: Lock::None,
@@ -258,7 +262,7 @@ impl<R: Rules> Session<R> {
     pub fn advance(&mut self) -> Result<(), ErrorResponse> {
         while self.next_from_server()? {}
         while self.next_from_client()? {}
-        if self.buffered.is_awaited && self.commit.is_none() {
+        if self.buffered.is_awaited && self.commit.is_none() && !self.review.is_wanted {
             self.release_buffered();
         }
         Ok(())
@@ -339,6 +343,7 @@ impl<R: Rules> Session<R> {
         self.transaction.status == Status::Idle
             && self.unanswered.is_empty()
             && self.commit.is_none()
+            && !self.review.is_wanted
             && !self.needs_flush
             && self.io.from_client.is_empty()
     }

@@ -13,6 +13,10 @@ pub(crate) const QUESTION: &str = "SHOW accede.state";
 /// The same, for a client that may have reached PostgreSQL itself, which answers it with NULL.
 const CAUTIOUS_QUESTION: &str = "SELECT current_setting('accede.state', true)";
 
+/// The packages' question whether reads wait, and the text by which the server answers it.
+pub(crate) const READS_QUESTION: &[u8] = b"SELECT current_setting('accede.reads', true)";
+pub(crate) const READS_QUERY: &str = "SELECT 'wait' AS current_setting";
+
 /// Gets the state of an open transaction from the server, because only that knows what functions
 /// have done, and what savepoints have taken back.
 ///
@@ -78,6 +82,11 @@ pub(crate) fn row(name: &str) -> Vec<u8> {
 /// Tells a client at its login that it has reached the proxy.
 pub(crate) fn announce_proxy(output: &mut BytesMut) {
     message::write(output, PARAMETER_STATUS, &[b"accede.proxy\0on\0"]);
+}
+
+/// Tells a client at its login that its reads wait, unless it sets `accede.reads`.
+pub(crate) fn announce_waiting_reads(output: &mut BytesMut) {
+    message::write(output, PARAMETER_STATUS, &[b"accede.reads\0wait\0"]);
 }
 
 /// Repeats the process id of the client's cancel key. A pooler passes this on but makes up a key of

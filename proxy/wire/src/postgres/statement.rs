@@ -46,6 +46,10 @@ pub enum Statement {
     SetXid(Option<Xid>),
     /// `SET accede.xid` with a value that is not an XID.
     SetScope(Scope),
+    /// `SET accede.reads`, with whether reads wait.
+    SetReads(bool),
+    /// Asks whether the proxy's reads wait, for a driver that hides its announcement.
+    ShowReads,
     /// Asks for the connection's [`State`](crate::State), under any value of `accede.xid`.
     ShowState,
     /// Clears `accede.xid` on the server, which puts the rest of the transaction in
@@ -83,6 +87,21 @@ impl Statement {
 /// A statement of the proxy's own: its text, and its parameters in text format.
 pub type Request = (String, Vec<String>);
 
+/// A statement that a client is about to run.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Upcoming<'a> {
+    /// `None` if the text is unknown.
+    pub sql: Option<&'a [u8]>,
+    /// The parameter types of its Parse.
+    pub types: &'a [u8],
+    /// The formats and values of its Bind.
+    pub values: Option<&'a [u8]>,
+    /// It may search tables.
+    pub may_search: bool,
+    /// The session could send it again before the client gets any of its result.
+    pub may_repeat: bool,
+}
+
 /// When a statement may go to the server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Start {
@@ -101,6 +120,13 @@ pub enum Event<'a> {
     Snapshot(&'a str),
     /// A join has returned the id of the server's process.
     Backend(i64),
+    /// The client has set whether its reads wait. `SET accede.xid` makes them wait again.
+    ReadsWait(bool),
+    /// A join has returned this isolation level.
+    Isolation(&'a str),
+    /// The searches so far need no review, because their statements have failed or a shortcut has
+    /// checked them.
+    SearchesDropped,
     /// A statement has set a savepoint.
     Savepoint,
     /// A statement has released a savepoint.
@@ -128,7 +154,7 @@ pub trait Rules {
 
     /// The statements that move the open transaction from one global transaction to another. They
     /// fail if it has already written. The last one returns the id of the server's process, and may
-    /// add its snapshot.
+    /// add its snapshot and its isolation level.
     fn join(&self, from: Option<Xid>, to: Option<Xid>) -> Vec<Request>;
 
     /// Like [`join`](Self::join), between any two values of `accede.xid`. `from` is `None` if the
@@ -161,15 +187,25 @@ pub trait Rules {
     fn note_refused_write(&self, _error: &ErrorResponse) {}
 
     /// Precedes each statement that may read or write rows in a scope that the proxy
-    /// [`checks`](Self::checks). `sql` is `None` if the text is unknown. `values` are the formats and
-    /// values of a Bind.
-    fn before_statement(
-        &self,
-        _xid: Option<Xid>,
-        _sql: Option<&[u8]>,
-        _values: Option<&[u8]>,
-    ) -> Start {
+    /// [`checks`](Self::checks).
+    fn before_statement(&self, _xid: Option<Xid>, _statement: Upcoming<'_>) -> Start {
         Start::Now
+    }
+
+    /// Whether the results of the statements that have been sent need a
+    /// [review](crate::Session::review_wanted).
+    fn has_searches(&self) -> bool {
+        false
+    }
+
+    /// Whether that review is likely to wait for a writer, if one matches.
+    fn has_contended_searches(&self) -> bool {
+        false
+    }
+
+    /// Whether reads wait for undecided rows, unless the client says otherwise.
+    fn reads_wait(&self) -> bool {
+        false
     }
 
     /// Follows an event in the open transaction.

@@ -1,16 +1,21 @@
-//! Asks the coordinator how transactions stand, and which have written a table.
+//! Asks the coordinator how transactions stand, and which have written a table, and waits for those.
+
+use std::time::Duration;
 
 use accede_link::session::Call;
 use accede_proto::{
     Xid,
     v1::{
-        AskStanding, AskWriters, branch_event::Body as EventBody,
-        branch_request::Body as RequestBody, standing::State,
+        AskStanding, AskWriters, AwaitWriters, AwaitedWriters, Writers,
+        branch_event::Body as EventBody, branch_request::Body as RequestBody, standing::State,
     },
 };
 
-use super::SessionRegistrar;
-use crate::agent::limits::{SETTLED_BATCH, SETTLED_TIMEOUT};
+use super::{SessionRegistrar, refused, unexpected};
+use crate::{
+    agent::limits::{ANSWER_MARGIN, SETTLED_BATCH, SETTLED_TIMEOUT},
+    registrar::{RefusalCode, Refused},
+};
 
 impl SessionRegistrar {
     /// Selects the transactions in one of `states`. Leaves out those about which the coordinator does not answer at once, so that
@@ -43,19 +48,30 @@ impl SessionRegistrar {
         selected
     }
 
-    pub(super) async fn ask_writers(
-        &self,
-        resource: &str,
-        tables: Vec<String>,
-    ) -> Option<Vec<(u64, u32)>> {
-        let resource = resource.to_owned();
-        let body = RequestBody::AskWriters(AskWriters { resource, tables });
-        let session = self.connected_session()?;
+    pub(super) async fn ask_writers(&self, question: AskWriters) -> Option<Writers> {
+        let (session, body) = (self.connected_session()?, RequestBody::AskWriters(question));
         match session.call(body, Call::once(SETTLED_TIMEOUT)).await {
-            Ok(EventBody::Writers(writers)) if !writers.are_too_many => {
-                Some(writers.xids.into_iter().zip(writers.branches).collect())
-            }
+            Ok(EventBody::Writers(writers)) if !writers.are_too_many => Some(writers),
             _ => None,
+        }
+    }
+
+    pub(super) async fn wait_for_writers(
+        &self,
+        request: AwaitWriters,
+        patience: Duration,
+    ) -> Result<AwaitedWriters, Refused> {
+        let session = self.session.borrow().clone().ok_or_else(|| {
+            let message = "the coordinator has not been reached yet, and this statement's search \
+                           matches a row that a global transaction may still undo; retry it later";
+            Refused::new(RefusalCode::Unreachable, message)
+        })?;
+        let limit = patience.max(Duration::from_millis(request.wait_limit_ms.into()));
+        let call = Call::idempotent(limit + ANSWER_MARGIN);
+        match session.call(RequestBody::AwaitWriters(request), call).await {
+            Ok(EventBody::AwaitedWriters(awaited)) => Ok(awaited),
+            Ok(other) => Err(unexpected(&other)),
+            Err(error) => Err(refused(&error)),
         }
     }
 }

@@ -11,6 +11,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use accede_proto::v1::{AskWriters, writers::Branch};
 use parking_lot::Mutex;
 use tokio::time::timeout;
 
@@ -150,10 +151,14 @@ impl<DB: Dialect> AtPool<DB> {
         if !tables.iter().all(|name| name.is_ascii()) || !self.is_crowded() {
             return None;
         }
-        let writers = self.registrar().writers(self.resource(), tables.to_vec());
+        let writers = self.registrar().writers(AskWriters {
+            resource: self.resource().to_owned(),
+            tables: tables.to_vec(),
+            ..AskWriters::default()
+        });
         let writers = self.unless_slow(writers).await.flatten()?;
-        let id = |(xid, branch): (u64, u32)| (xid.cast_signed(), branch.cast_signed());
-        Some(writers.into_iter().map(id).collect())
+        let id = |it: &Branch| (it.xid.cast_signed(), it.branch.cast_signed());
+        Some(writers.branches.iter().map(id).collect())
     }
 
     async fn unless_slow<T>(&self, answer: impl Future<Output = T>) -> Option<T> {

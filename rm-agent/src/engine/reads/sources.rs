@@ -81,7 +81,7 @@ impl Sources {
 }
 
 /// The hash by which `undo_log.row_keys` lists the tables with this name, in any schema and case.
-fn table_hash(name: &str) -> i64 {
+pub(crate) fn table_hash(name: &str) -> i64 {
     hash(format!("table {}", name.to_lowercase()).as_bytes())
 }
 

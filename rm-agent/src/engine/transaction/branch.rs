@@ -18,6 +18,7 @@ use crate::{
         dialect::{Dialect, Joined},
         pool::AtPool,
         reads::Basis,
+        searches::{Inquiry, Reader},
         xa::Ending,
     },
     error::{Error, is_retryable},
@@ -41,6 +42,10 @@ pub(crate) struct Branch<DB: Dialect> {
     pub(crate) changes: Changes,
     pub(crate) basis: Basis,
     pub(crate) turns: LocalTurns,
+    /// That of the statement which is about to run, if it searches tables.
+    pub(crate) inquiry: Option<Box<Inquiry<DB>>>,
+    /// Present if the work is that of a proxy's client, and not of the current task.
+    pub(crate) reader: Option<Reader>,
     /// The branch has written outbox messages. Its undo record determines whether they are sent.
     pub(crate) publishes: bool,
     /// The branch has changed a value that a foreign key with an ON UPDATE action references.
@@ -79,6 +84,8 @@ impl<DB: Dialect> Branch<DB> {
             changes,
             basis: pool.first_reads().new_basis(kind.xid()),
             turns: LocalTurns::default(),
+            inquiry: None,
+            reader: None,
             publishes: false,
             changed_referenced: false,
             plans_nothing: false,
@@ -150,6 +157,8 @@ impl<DB: Dialect> Branch<DB> {
         let mut registered = pool.ask_coordinator(self.kind, request).await?;
         registered.give_up = registered.give_up.min(limits::COMMIT_WITHIN);
         let outcome = Outcome::new(registrar, xid, registered.branch);
+        let id = (xid.as_u64().cast_signed(), registered.branch.cast_signed());
+        pool.searches().records.offer(id, &record);
         let joined = Joined {
             xid,
             registered,

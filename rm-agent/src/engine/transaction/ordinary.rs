@@ -3,7 +3,8 @@
 //!
 //! | The statement | waits for |
 //! |---|---|
-//! | only reads, or is a command such as SET | nothing |
+//! | is a command such as SET | nothing |
+//! | searches rows | [those that match](crate::engine::searches), and also as below |
 //! | has a plan, as it would in a branch | its rows, if an undo record has one of them |
 //! | has no plan, or writes more rows than are worth listing | the undecided writers of its tables |
 //! | commits its writes by itself | all undecided writers, before it runs |
@@ -14,7 +15,7 @@
 
 pub(crate) mod text;
 
-use futures_util::{StreamExt as _, TryStreamExt as _, future::BoxFuture, stream};
+use futures_util::{StreamExt as _, future::BoxFuture, stream};
 use sqlx::Either;
 
 use self::text::{Text, Verb, commits_first};
@@ -106,7 +107,7 @@ impl<DB: Dialect> AtConnection<DB> {
                 } => return self.run_each(pieces).await.map(replay::<DB>),
                 Text::Pieces { .. } => Verb::Rows,
                 Text::Whole(Verb::Rows) if self.is_plain_read(&statement).await => {
-                    return Ok(self.pooled.fetch_many(statement));
+                    return Box::pin(self.read_alone(statement)).await;
                 }
                 Text::Whole(verb) => verb,
             };
@@ -258,12 +259,17 @@ impl<DB: Dialect> AtConnection<DB> {
     ) -> Result<Steps<'_, DB>, sqlx::Error> {
         self.begin_if_idle().await?;
         self.usable()?;
+        let waited = Box::pin(self.begin_search(&statement, false)).await;
+        waited.map_err(|error| self.fail_with(error.into()))?;
+        self.begin_searching_run();
         if DB::COMMITS_IMPLICITLY && !begins_with(statement.sql.as_str(), &["SELECT"]) {
             self.wait_before_ending().await?;
         }
         match DB::run_unplanned(self, &statement).await {
             Ok(None) => Ok(self.run_unchanged(statement)),
             Ok(Some(steps)) => {
+                let reviewed = self.end_search().await;
+                reviewed.map_err(|error| self.fail_with(error.into()))?;
                 self.state = State::Open;
                 Ok(replay::<DB>(steps))
             }
@@ -296,6 +302,7 @@ impl<DB: Dialect> AtConnection<DB> {
                 self.wait_before_ending().await?;
             }
             if verb != Verb::Script {
+                self.own_branch().inquiry = None;
                 return Ok(self.run_unchanged(statement));
             }
             self.state = State::Open;
@@ -309,25 +316,5 @@ impl<DB: Dialect> AtConnection<DB> {
         let locks = RowLocks::from(&branch.changes);
         let waited = branch.wait_for_written((&self.pool, &mut self.pooled), locks);
         waited.await.map_err(|error| self.fail_with(error.into()))
-    }
-
-    /// Sends a statement of an open transaction as it is, and streams its rows.
-    fn run_unchanged(&mut self, statement: Statement<DB>) -> Steps<'_, DB> {
-        self.state = State::Open;
-        let Self {
-            pooled,
-            state,
-            retryable,
-            is_aborted,
-            ..
-        } = self;
-        let steps = pooled.fetch_many(statement).inspect_err(|error| {
-            *retryable = crate::error::is_retryable(error);
-            if !DB::is_statement_level_error(error) && !DB::continues_after(error) {
-                *state = State::Broken(accede_connect::explain(error));
-                *is_aborted = DB::aborts(error);
-            }
-        });
-        steps.boxed()
     }
 }

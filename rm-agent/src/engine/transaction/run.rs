@@ -40,7 +40,7 @@ impl<DB: Dialect> AtConnection<DB> {
         self.begin_if_needed_to_plan().await?;
         let plan = self.prepare(&statement).await?;
         if DB::only_reads(&plan) {
-            return Ok(self.read(statement));
+            return Ok(self.run_unchanged(statement));
         }
         self.run_plan(statement, &plan).await.map(replay::<DB>)
     }
@@ -58,6 +58,11 @@ impl<DB: Dialect> AtConnection<DB> {
         }
         let names = self.take_turns(statement, &plan).await;
         let names = names.map_err(|refused| self.fail_with(Error::from(refused).into()))?;
+        let may_repeat = DB::only_reads(&plan) && self.sees_latest_rows();
+        let is_guarded = Box::pin(self.begin_search(statement, may_repeat)).await;
+        let is_guarded = is_guarded.map_err(|error| self.fail_with(error.into()))?;
+        // A guarded search sees no undecided value, or else notes that itself.
+        let names = names.filter(|_| !is_guarded);
         DB::note_statement(self, statement, &plan);
         if was == State::Idle {
             self.begin_branch().await?;
@@ -79,8 +84,11 @@ impl<DB: Dialect> AtConnection<DB> {
         plan: &DB::Plan,
     ) -> Result<Vec<Step<DB>>, sqlx::Error> {
         let sql = statement.sql.clone();
+        self.begin_searching_run();
         match DB::run(self, statement, plan).await {
             Ok(steps) => {
+                let reviewed = self.end_search().await;
+                reviewed.map_err(|error| self.fail_with(error.into()))?;
                 self.state = State::Open;
                 let mut results = steps.iter().filter_map(|step| step.as_ref().left());
                 if DB::SYNTAX == Some(Syntax::Postgres)
@@ -131,22 +139,6 @@ impl<DB: Dialect> AtConnection<DB> {
             }
         });
         Ok(steps.boxed())
-    }
-
-    /// Runs a branch's statement that neither changes nor locks any row.
-    fn read(&mut self, statement: Statement<DB>) -> Steps<'_, DB> {
-        let watch = self.watch();
-        self.state = State::Open;
-        let state = &mut self.state;
-        let steps = watch.watch_steps(self.pooled.fetch_many(statement));
-        let steps = steps.inspect_err(|error| {
-            // After an error that rolled back more than the statement, a COMMIT may silently roll
-            // back.
-            if !DB::is_statement_level_error(error) {
-                *state = State::Broken(accede_connect::explain(error));
-            }
-        });
-        steps.boxed()
     }
 
     /// Runs the statements of a multi-statement text. None of them runs if one is refused.

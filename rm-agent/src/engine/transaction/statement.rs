@@ -140,6 +140,14 @@ impl<DB: Database> Statement<DB> {
         }
     }
 
+    /// Creates one of the agent's own statements that is sent as text.
+    pub(crate) fn text(sql: String) -> Self {
+        Self {
+            arguments: None,
+            ..Self::own(sql, DB::Arguments::default())
+        }
+    }
+
     /// Sets whether the driver caches the prepared statement.
     pub(crate) fn cached(self, persistent: bool) -> Self {
         Self { persistent, ..self }

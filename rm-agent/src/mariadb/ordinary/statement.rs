@@ -32,7 +32,7 @@ use crate::{
 #[derive(Debug)]
 pub struct Ordinary<'a> {
     pub(in crate::mariadb) work: Work<'a>,
-    is_readable: bool,
+    pub(in crate::mariadb) is_readable: bool,
     /// Not worked out while nothing is undecided.
     outline: Option<Outline>,
     rows: Rows,

@@ -48,6 +48,16 @@ impl Loan {
         &mut self,
         ordinary: &mut Ordinary<'_>,
     ) -> Result<(), sqlx::Error> {
+        self.relaying = None;
+        if ordinary.is_readable {
+            Box::pin(self.before_search(ordinary.work, false)).await?;
+        }
+        self.wait_for_footprint(ordinary).await?;
+        self.begin_search();
+        Ok(())
+    }
+
+    async fn wait_for_footprint(&mut self, ordinary: &mut Ordinary<'_>) -> Result<(), sqlx::Error> {
         if !ordinary.is_contended(&self.pool).await? {
             return Ok(());
         }
@@ -108,7 +118,8 @@ impl Loan {
     ///
     /// # Errors
     /// If one of them may need the statement's rows. The caller must roll back.
-    pub async fn after_ordinary(&self, ordinary: &mut Ordinary<'_>) -> Result<(), sqlx::Error> {
-        ordinary.wait_with_locks(&self.pool).await
+    pub async fn after_ordinary(&mut self, ordinary: &mut Ordinary<'_>) -> Result<(), sqlx::Error> {
+        ordinary.wait_with_locks(&self.pool).await?;
+        self.review_search(false).await.map(drop)
     }
 }

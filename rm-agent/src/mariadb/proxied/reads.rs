@@ -1,5 +1,7 @@
 //! Records the reads that the proxy relays, so that a branch which builds on an undone value fails.
 
+use std::time::Instant;
+
 use accede_proto::Xid;
 
 use super::{Loan, Work};
@@ -17,6 +19,10 @@ use crate::{
 pub(super) struct EarlyReads(Option<(Xid, Basis)>);
 
 impl EarlyReads {
+    pub(super) fn basis(&mut self) -> Option<&mut Basis> {
+        self.0.as_mut().map(|(_, basis)| basis)
+    }
+
     /// Takes the reads, if they were made under this XID.
     pub(super) fn take(&mut self, xid: Option<Xid>) -> Option<Basis> {
         let taken = self.0.take_if(|(reader, _)| xid == Some(*reader));
@@ -32,11 +38,16 @@ pub async fn count_undos(pool: &AtPool) -> i64 {
 
 impl Loan {
     /// Notes that the open transaction's snapshot is older than its first read under `xid`. It sees
-    /// at least this many undos.
+    /// at least this many undos, and was taken no earlier than `since`.
     ///
     /// # Errors
     /// If the agent's own connection fails.
-    pub async fn inherit_snapshot(&mut self, xid: Xid, undos: i64) -> Result<(), sqlx::Error> {
+    pub async fn inherit_snapshot(
+        &mut self,
+        xid: Xid,
+        undos: i64,
+        since: Instant,
+    ) -> Result<(), sqlx::Error> {
         if self.branch.is_none() {
             let earlier = self.reads.take(Some(xid));
             let mut basis = earlier.unwrap_or_else(|| self.pool.first_reads().new_basis(Some(xid)));
@@ -46,6 +57,7 @@ impl Loan {
                 .into_iter()
                 .chain([snapshot_after(undos)]);
             basis.snapshot = both.reduce(Snapshot::earlier);
+            basis.view.open(since);
             // The statements from before the XID are unknown.
             basis.sources.add(Source {
                 names: Names::everything(),
@@ -71,6 +83,7 @@ impl Loan {
         let basis = if let Some(open) = &mut self.branch {
             &mut open.own_branch().basis
         } else if work.autocommits && !work.is_in_transaction {
+            self.reads = EarlyReads::default();
             return self
                 .pool
                 .before_read(xid, &mut Basis::default(), read)
@@ -96,7 +109,7 @@ impl Loan {
     /// Follows each BEGIN, COMMIT or ROLLBACK that the proxy relays. A retry of the next transaction
     /// would not repeat the reads so far.
     pub fn forget_reads(&mut self) {
-        self.reads = EarlyReads::default();
+        (self.reads, self.ordinary_basis) = Default::default();
     }
 }
 

@@ -8,7 +8,8 @@ use crate::error::Error;
 const QUERY: &str = "SELECT CAST(@@session.sql_mode AS BINARY), \
      CAST(@@session.character_set_client AS BINARY), CAST(@@session.character_set_results AS BINARY), \
      CAST(@@session.completion_type AS BINARY), CAST(DATABASE() AS BINARY), \
-     CAST(@@max_allowed_packet AS BINARY) LIMIT 1";
+     CAST(@@max_allowed_packet AS BINARY), \
+     CAST(/*M!@@session.tx_isolation*//*!80000 @@session.transaction_isolation*/ AS BINARY) LIMIT 1";
 
 /// Room for what the agent adds to a statement.
 const ADDED_BYTES: usize = 64 << 10;
@@ -16,6 +17,8 @@ const ADDED_BYTES: usize = 64 << 10;
 #[derive(Debug, Default)]
 pub(super) struct Settings {
     pub(super) sql_mode: String,
+    /// The isolation level is REPEATABLE READ.
+    pub(super) repeats_reads: bool,
     max_packet: Option<usize>,
 }
 
@@ -46,7 +49,15 @@ pub(super) async fn check(
 ) -> Result<Settings, sqlx::Error> {
     let row = session::send(connection, QUERY.to_owned()).await?;
     let row = row.ok_or(sqlx::Error::RowNotFound)?;
-    let [modes, client, results, completion, database, packet] = std::array::from_fn(|index| {
+    let [
+        modes,
+        client,
+        results,
+        completion,
+        database,
+        packet,
+        isolation,
+    ] = std::array::from_fn(|index| {
         let value: Option<Vec<u8>> = row.try_get_unchecked(index).ok().flatten();
         String::from_utf8_lossy(&value.unwrap_or_default()).into_owned()
     });
@@ -73,6 +84,7 @@ pub(super) async fn check(
     } else {
         return Ok(Settings {
             sql_mode: modes,
+            repeats_reads: isolation == "REPEATABLE-READ",
             max_packet: packet.parse().ok(),
         });
     };

@@ -153,7 +153,7 @@ async fn read_records(
 
 /// Marks records as undone. Their rows are locked, so their `ctid`s cannot have changed.
 pub(in crate::postgres) const MARK: &str = "
-UPDATE undo_log SET log_status = $2, rollback_info = '', log_created = clock_timestamp()
+UPDATE undo_log SET log_status = $2, log_created = clock_timestamp()
 WHERE ctid = ANY ($1::text[]::tid[])";
 
 /// Marks the undo records as undone, so that a repeated rollback order does nothing.

@@ -9,7 +9,9 @@ use std::collections::BTreeSet;
 
 use accede_proto::Xid;
 
-use super::{Connection, HAS_WRITTEN, Local, Proxied, Request, commit::committing, request};
+use super::{
+    Connection, HAS_WRITTEN, Local, Proxied, Request, Tracker, commit::committing, request,
+};
 use crate::{
     at::postgres::skim::Words,
     error::{Error, sql_state},
@@ -25,12 +27,14 @@ const SINCE: &str = "coalesce(nullif($1, ''), pg_catalog.current_setting('accede
 
 impl Proxied {
     /// A statement that fails unless an ordinary write may commit at once, or `None` if it would
-    /// probably fail. `searches` are the statements that may have missed a row.
+    /// probably fail. `searches` are the statements that may have missed a row. The
+    /// check covers the searches that `tracker` has not reviewed, too.
     pub fn shortcut<'a>(
         &self,
         label: u64,
         searches: impl Iterator<Item = &'a [u8]>,
         snapshot: Option<&str>,
+        tracker: &Tracker,
     ) -> Option<Request> {
         let facts = self.facts.get()?;
         if self.refused.has(label) || self.pool.has_crowd_of(limits::SHORTCUT_CROWD) {
@@ -48,6 +52,7 @@ impl Proxied {
         let check = format!(
             "SELECT CASE WHEN NOT {0}.accede_is_undecided({SINCE}, NULL) THEN NULL
                WHEN {0}.accede_is_undecided({SINCE}, accede_capture.table_keys($2))
+                 OR {0}.accede_is_undecided({SINCE}, $3)
                THEN accede_capture.postpone_commit() END",
             facts.schema
         );
@@ -56,6 +61,7 @@ impl Proxied {
             vec![
                 snapshot.unwrap_or_default().to_owned(),
                 format!("{{{words}}}"),
+                tracker.searched_tables()?,
             ],
         ))
     }

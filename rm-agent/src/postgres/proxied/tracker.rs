@@ -5,13 +5,18 @@ use std::{collections::BTreeSet, sync::Arc, time::Instant};
 
 use accede_proto::Xid;
 use parking_lot::Mutex;
+use sqlx::Postgres;
 
-use super::{Local, Proxied, collisions::fingerprint};
+use super::{
+    Local, Proxied,
+    collisions::fingerprint,
+    inquiries::{Inquiries, relayed},
+};
 use crate::{
     at::{
         access::{Access, Locking, Migration, Names, Syntax},
         lock_key::hash,
-        named::keys::{Keys, Parameter},
+        named::keys::Keys,
         postgres::timeouts::{Timeouts, is_local_setting},
         table::Table,
     },
@@ -22,6 +27,7 @@ use crate::{
             Basis, Snapshot,
             sources::{Locks, Source, Sources},
         },
+        searches::{Inquiry, Plan, Relayed},
         transaction::turns::{LocalTurns, Savepoint, Upcoming},
         xa::Ending,
     },
@@ -39,6 +45,22 @@ pub struct Sent<'a> {
     pub sql: Option<&'a str>,
     /// The formats and values of its parameters, as Bind lists them; `None` for a simple query.
     pub values: Option<&'a [u8]>,
+    /// The types of its parameters, as Parse lists them.
+    pub types: &'a [u8],
+    /// It may search tables that have undecided rows.
+    pub may_search: bool,
+    /// The proxy could send it again before the client gets any of its result.
+    pub may_repeat: bool,
+}
+
+/// A [`Sent`] that waits for the catalog.
+#[derive(Debug)]
+struct Deferred {
+    sql: Option<String>,
+    values: Option<Vec<u8>>,
+    types: Vec<u8>,
+    may_search: bool,
+    may_repeat: bool,
 }
 
 /// When a statement may go to the server.
@@ -58,6 +80,7 @@ pub struct Tracker {
     open: Mutex<Open>,
     /// Those of the session.
     timeouts: Mutex<Timeouts>,
+    pub(super) inquiries: Mutex<Inquiries>,
 }
 
 #[derive(Debug, Default)]
@@ -75,8 +98,7 @@ pub(super) struct Open {
     pub(super) before_commit: Option<Snapshot>,
     /// The fingerprint and the table of the first ordinary write that does not name its rows.
     pub(super) unnamed: Option<(u64, String)>,
-    /// The text and the values of a statement that waits for the definition of its table.
-    deferred: Option<(String, Option<Vec<u8>>)>,
+    deferred: Option<Deferred>,
     /// A migration that has yet to wait.
     due: Option<Migration>,
     pub(super) migrating: Option<Migrating>,
@@ -102,10 +124,11 @@ impl Drop for Waiting<'_> {
 }
 
 impl Tracker {
-    /// Starts with the parameters of the client's startup message.
+    /// Starts with the parameters of the client's startup message, and the role that it names.
     #[must_use]
-    pub fn new(startup: &[u8]) -> Self {
+    pub fn new(startup: &[u8], role: &str) -> Self {
         let tracker = Self::default();
+        tracker.inquiries.lock().role = role.into();
         tracker
             .timeouts
             .lock()
@@ -143,12 +166,36 @@ impl Tracker {
         open.due = sql.and_then(|sql| Migration::of(sql, Syntax::Postgres));
         let name = access.table.as_ref();
         let name = name.filter(|_| proxied.pool.wants_keys(sent.xid, &access));
-        match name.map_or(Some(None), |name| proxied.tables.get(name)) {
-            Some(table) => open.note(proxied, (sent, &access), table.as_deref()),
-            None => {
-                let values = sent.values.map(<[u8]>::to_vec);
-                open.deferred = Some((sent.sql.unwrap_or_default().to_owned(), values));
+        let mut inquiries = self.inquiries.lock();
+        inquiries.forget_upcoming();
+        let role = Arc::clone(&inquiries.role);
+        let text = sent.search_text(proxied, &role);
+        let table = name.map_or(Some(None), |name| proxied.tables.get(name));
+        let plan = text.map_or(Some(None), |text| {
+            proxied.pool.known_search_plan(text).map(Some)
+        });
+        let (Some(table), Some(plan)) = (table, plan) else {
+            open.deferred = Some(Deferred {
+                sql: sent.sql.map(str::to_owned),
+                values: sent.values.map(<[u8]>::to_vec),
+                types: sent.types.to_vec(),
+                may_search: sent.may_search,
+                may_repeat: sent.may_repeat,
+            });
+            return Start::AfterWait;
+        };
+        match open.note(
+            proxied,
+            (sent, &access),
+            table.as_deref(),
+            (&mut inquiries, plan),
+        ) {
+            start if start == Start::AfterWait || inquiries.must_wait_in_advance() => {
                 Start::AfterWait
+            }
+            start => {
+                inquiries.begin_run();
+                start
             }
         }
     }
@@ -178,18 +225,46 @@ impl Tracker {
                 .await?;
             self.open.lock().migrating = Some(migrating);
         }
-        if let Some((sql, values)) = &deferred {
-            let (sql, values) = (Some(sql.as_str()), values.as_deref());
-            let sent = Sent { xid, sql, values };
-            let access = proxied.access(sent);
-            let table = match &access.table {
+        if let Some(deferred) = &deferred {
+            let sent = Sent {
+                xid,
+                sql: deferred.sql.as_deref(),
+                values: deferred.values.as_deref(),
+                types: &deferred.types,
+                may_search: deferred.may_search,
+                may_repeat: deferred.may_repeat,
+            };
+            let (access, role) = (
+                proxied.access(sent),
+                Arc::clone(&self.inquiries.lock().role),
+            );
+            let table = match access
+                .table
+                .as_ref()
+                .filter(|_| proxied.pool.wants_keys(xid, &access))
+            {
                 Some(name) => proxied.look_up(name).await,
                 None => None,
             };
-            (self.open.lock()).note(proxied, (sent, &access), table.as_deref());
+            let plan = match sent.search_text(proxied, &role) {
+                Some(text) => Some(proxied.pool.search_plan(text).await),
+                None => None,
+            };
+            let mut open = self.open.lock();
+            open.note(
+                proxied,
+                (sent, &access),
+                table.as_deref(),
+                (&mut self.inquiries.lock(), plan),
+            );
         }
         let turns = std::mem::take(&mut self.open.lock().turns);
-        Ok(Waiting(self, turns).1.wait().await?)
+        Waiting(self, turns).1.wait().await?;
+        self.wait_in_advance().await
+    }
+
+    pub(super) fn note_undecided(&self, inquiry: &Inquiry<Postgres>) {
+        inquiry.note_undecided(&mut self.open.lock().basis);
     }
 
     /// Whether the transaction has run a migration that its commit must check.
@@ -241,6 +316,7 @@ impl Tracker {
     /// Follows the end of a transaction that [`Local::track`] has not taken over.
     pub fn end(&self, proxied: &Proxied) {
         std::mem::take(&mut *self.open.lock()).end(proxied, None);
+        self.inquiries.lock().end_transaction();
     }
 }
 
@@ -250,9 +326,16 @@ impl Open {
         proxied: &Proxied,
         (sent, access): (Sent<'_>, &Access),
         table: Option<&Table>,
+        (inquiries, plan): (&mut Inquiries, Option<Arc<Plan>>),
     ) -> Start {
         let (pool, sql) = (&proxied.pool, sent.sql.unwrap_or_default());
-        let parameters = || sent.values.and_then(parameters).unwrap_or_default();
+        let parameters = || {
+            let all = sent
+                .values
+                .and_then(|bind| relayed(&[], bind))
+                .unwrap_or_default();
+            all.iter().map(Relayed::parameter).collect()
+        };
         let keys = table.and_then(|table| access.keys(sql, table, parameters));
         let mut expected = None;
         if let (None, None, None, Locking::Write, Some(table)) = (
@@ -293,11 +376,14 @@ impl Open {
             self.basis.renewed = None;
         }
 
-        self.note_reads(access, keys);
+        let limit = pool.lock_wait().saturating_sub(limits::LOCK_WAIT_MARGIN);
+        let limit = self.turns.timeouts.cap(self.session_timeouts.cap(limit));
+        let is_guarded = plan.is_some_and(|plan| inquiries.prepare(proxied, sent, plan, limit));
+        self.note_reads(access, keys, is_guarded);
         start
     }
 
-    fn note_reads(&mut self, access: &Access, keys: Option<Keys>) {
+    fn note_reads(&mut self, access: &Access, keys: Option<Keys>, is_guarded: bool) {
         if let Some(keys) = keys
             .as_ref()
             .filter(|_| access.is_simple && access.locking == Locking::Write)
@@ -305,6 +391,10 @@ impl Open {
             for locked in &mut self.locked {
                 locked.unwritten.rows.retain(|key| !keys.rows.contains(key));
             }
+        }
+        // A guarded search sees no undecided value, or else notes that itself.
+        if is_guarded && !access.has_returning {
+            return;
         }
         let unwritten = match access.locking {
             _ if !access.is_simple || self.locked.len() >= limits::MAX_SOURCES => None,
@@ -321,7 +411,9 @@ impl Open {
             Some(_) if access.locking == Locking::Read => &access.calls,
             _ => &access.reads,
         };
-        self.basis.sources.add(source(names.clone(), Locks::None));
+        if !is_guarded {
+            self.basis.sources.add(source(names.clone(), Locks::None));
+        }
         match unwritten {
             Some(unwritten) => {
                 let is_known = |known: &Locked| known.source.names == own_table();
@@ -365,16 +457,6 @@ impl Open {
     pub(super) fn has_locked_reads(&self) -> bool {
         self.locked.iter().any(|it| !it.unwritten.rows.is_empty())
     }
-}
-
-/// Reads the formats and the values of a Bind.
-fn parameters(bind: &[u8]) -> Option<Vec<Parameter>> {
-    let (count, rest) = bind.split_first_chunk()?;
-    let (formats, rest) = rest.split_at_checked(2 * usize::from(u16::from_be_bytes(*count)))?;
-    let formats = formats.as_chunks().0;
-    // A single format applies to all values.
-    let is_binary = |index: usize| formats.get(index).or(formats.first()) == Some(&[0, 1]);
-    Some(Parameter::list(rest.get(2..)?, is_binary))
 }
 
 impl Proxied {

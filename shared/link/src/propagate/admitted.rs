@@ -182,7 +182,7 @@ impl Admitted {
             (None, WithoutXid::Refuse) => TransactionContext::outside(None, Local::No),
         };
         Self {
-            context: Some(context),
+            context: Some(context.for_page(!needs_transaction(method, headers))),
             joined: None,
             lost,
         }

@@ -1,12 +1,17 @@
 //! A fixture with a coordinator, a database with cascades and triggers, and proxies.
 
-use std::{net::SocketAddr, path::PathBuf, process::Command, time::Duration};
+use std::{
+    net::SocketAddr,
+    path::PathBuf,
+    process::Command,
+    time::{Duration, Instant},
+};
 
 use accede_proto::{
     Xid,
     v1::{
-        BeginRequest, CommitRequest, GetOutcomeRequest, ListRowLocksRequest, Outcome,
-        RollBackRequest, Status, operator_client::OperatorClient,
+        BeginRequest, CommitRequest, GetOutcomeRequest, GetTransactionRequest, ListRowLocksRequest,
+        Outcome, RollBackRequest, Status, operator_client::OperatorClient,
         transactions_client::TransactionsClient,
     },
 };
@@ -40,6 +45,9 @@ CREATE VIEW small AS SELECT * FROM orders WHERE total < 15";
 const TABLES: [&str; 8] = [
     "customer", "orders", "line", "note", "audit", "stock", "event", "keyless",
 ];
+
+/// The flags with which a search returns undecided rows, and leaves them to the checks of later writes.
+pub(crate) const NOWAIT: &[&str] = &["--reads", "nowait"];
 
 /// The statement that most tests run.
 pub(crate) const TAKE: &str = "UPDATE stock SET count = count - 1 WHERE product = 1";
@@ -262,6 +270,31 @@ impl Processes {
             Ok(())
         })
         .await
+    }
+
+    /// Completes when a search waits for this writer. It asks without a pause, because a statement does
+    /// not wait long.
+    pub(crate) async fn until_awaited(&self, writer: Xid) -> Result<()> {
+        let mut operator = OperatorClient::connect(self.coordinator_url.clone()).await?;
+        let start = Instant::now();
+        loop {
+            ensure!(start.elapsed() < SOON, "no search waits for {writer}");
+            let request = GetTransactionRequest {
+                xid: writer.as_u64(),
+            };
+            let waits = operator
+                .get_transaction(request)
+                .await?
+                .into_inner()
+                .database_waits;
+            let mut waiters = waits
+                .into_iter()
+                .flat_map(|it| it.waits)
+                .flat_map(|it| it.waiter);
+            if waiters.any(|waiter| waiter.state == accede_proto::waits::SEARCHING) {
+                return Ok(());
+            }
+        }
     }
 
     /// Waits until a request waits for a row lock at the coordinator.

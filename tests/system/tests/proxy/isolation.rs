@@ -1,13 +1,11 @@
-//! Runs each row of the isolation table in docs/guides/proxy.md, and a table of ordinary writes,
-//! with the library and the proxy.
+//! Checks that the library and the proxy make the same writes wait for an undecided transaction.
 
-use std::{fmt::Write as _, time::Duration};
+use std::time::Duration;
 
 use accede_proto::Xid;
 use accede_rm_agent::{AtPool, RmAgent, is_retryable, local};
-use accede_test_servers::assert_generated;
-use anyhow::{Context as _, Result};
-use sqlx::{Connection as _, PgConnection, Row as _, postgres::PgRow, raw_sql};
+use anyhow::{Context as _, Result, bail};
+use sqlx::{Connection as _, PgConnection, postgres::PgRow, raw_sql};
 
 use crate::fixture::{Fixture, Proxy, TAKE, port_and_database};
 
@@ -16,7 +14,7 @@ const DELETE: &str = "DELETE FROM stock WHERE product = 1";
 
 /// Each case has a description, the statement of an undecided transaction, and the statements that
 /// a second transaction then runs in one local transaction.
-const CASES: [(&str, &str, &[&str]); 7] = [
+const CASES: [(&str, &str, &[&str]); 5] = [
     ("Updating a row that it has updated", TAKE, &[TAKE]),
     (
         "`SELECT … FOR UPDATE` of that row, then updating it",
@@ -27,16 +25,6 @@ const CASES: [(&str, &str, &[&str]); 7] = [
         "Inserting a key that it has deleted",
         DELETE,
         &["INSERT INTO stock VALUES (1, 5)"],
-    ),
-    (
-        "A non-locking `SELECT` of a row that it has updated",
-        TAKE,
-        &["SELECT count FROM stock WHERE product = 1"],
-    ),
-    (
-        "`SELECT … FOR UPDATE` of that row, without updating it",
-        TAKE,
-        &[READ],
     ),
     (
         "Updating, by its key, a row that it has deleted",
@@ -63,28 +51,6 @@ const ORDINARY_WRITES: [(&str, &str, bool); 6] = [
     (DELETE, "INSERT INTO stock VALUES (1, 5)", true),
     (DELETE, TAKE, true),
 ];
-
-/// Describes the result of the second transaction's last statement.
-fn seen(result: Result<Vec<PgRow>, sqlx::Error>) -> Result<String> {
-    Ok(match result {
-        Ok(rows) => match rows
-            .first()
-            .map(|row| row.try_get::<i32, _>(0))
-            .transpose()?
-        {
-            Some(count) => format!("reads the undecided value ({count})"),
-            None => "finds no row".to_owned(),
-        },
-        Err(error) => match error
-            .as_database_error()
-            .and_then(|error| error.code())
-            .as_deref()
-        {
-            Some("23505") => "fails as a duplicate".to_owned(),
-            _ => return Err(error.into()),
-        },
-    })
-}
 
 /// Without an XID, the statements are an ordinary write.
 async fn in_library(
@@ -120,34 +86,27 @@ async fn in_proxy(
     transaction.commit().await.map(|()| rows)
 }
 
-/// Runs `second` while the first transaction is undecided, and rolls the first back if `second`
-/// waits for it.
+/// Runs `second` while the first transaction is undecided, and rolls that back once `second` waits for it.
 async fn play(
     (f, proxy): (&Fixture, &Proxy),
     first: &str,
     second: impl AsyncFnOnce(Xid) -> Result<Vec<PgRow>, sqlx::Error>,
-) -> Result<String> {
+) -> Result<()> {
     let (holder, xid, before) = (f.begin().await?, f.begin().await?, f.rows().await?);
     proxy.client_in(holder).await?.ok(&[first]).await?;
     let mut second = Box::pin(second(xid));
-    let outcome = tokio::select! {
-        result = &mut second => {
-            f.roll_back(holder).await?;
-            seen(result)?
-        }
-        waits = f.until_lock_wait() => {
-            waits?;
-            let (rolled_back, result) = tokio::join!(f.roll_back(holder), second);
-            rolled_back?;
-            // If the second transaction held the row's local lock, it had to abort to let the undo
-            // run.
-            assert!(result.as_ref().err().is_none_or(is_retryable), "{result:?}");
-            "waits".to_owned()
-        }
-    };
+    tokio::select! {
+        result = &mut second => bail!("it has not waited: {result:?}"),
+        waits = f.until_lock_wait() => waits?,
+        waits = f.until_awaited(holder) => waits?,
+    }
+    let (rolled_back, result) = tokio::join!(f.roll_back(holder), second);
+    rolled_back?;
+    // If the second transaction held the row's local lock, it had to abort to let the undo run.
+    assert!(result.as_ref().err().is_none_or(is_retryable), "{result:?}");
     f.roll_back(xid).await?;
     assert_eq!(f.rows().await?, before);
-    Ok(outcome.replace(" (99)", ""))
+    Ok(())
 }
 
 /// Whether an ordinary write waits for the transaction that has run `first`. Restores the stock.
@@ -174,7 +133,7 @@ async fn waits_for(
 }
 
 #[tokio::test]
-async fn guide_isolation_table_matches_the_library_and_the_proxy() -> Result<()> {
+async fn library_and_proxy_make_the_same_writes_wait() -> Result<()> {
     let f = Fixture::without_queues().await?;
     let proxy = f.proxy(&["--lock-wait", "1m"]).await?;
     let (name, coordinator) = (
@@ -192,9 +151,6 @@ async fn guide_isolation_table_matches_the_library_and_the_proxy() -> Result<()>
         .await?;
     let pool = agent.postgres_pool(&name)?;
     let url = format!("postgres://postgres@127.0.0.1:{}/{name}", proxy.port);
-    let mut table =
-        "| While another transaction is undecided | Rust library | Proxy |\n|---|---|---|\n"
-            .to_owned();
     for (case, first, second) in CASES {
         let library = play((&f, &proxy), first, async |xid| {
             in_library(&pool, Some(xid), second).await
@@ -204,9 +160,7 @@ async fn guide_isolation_table_matches_the_library_and_the_proxy() -> Result<()>
             in_proxy(&url, Some(xid), second).await
         })
         .await;
-        let (library, proxied) = (library.context(case)?, proxied.context(case)?);
-        let mark = if library == proxied { "" } else { "**" };
-        writeln!(table, "| {case} | {library} | {mark}{proxied}{mark} |")?;
+        library.and(proxied).context(case)?;
     }
     for (first, write, waits) in ORDINARY_WRITES {
         let statements = [write];
@@ -223,8 +177,6 @@ async fn guide_isolation_table_matches_the_library_and_the_proxy() -> Result<()>
             "proxy: {write}"
         );
     }
-    let test = "-p accede-tests --test proxy isolation";
-    assert_generated("docs/guides/proxy.md", "isolation", &table, test);
     agent.shutdown().await;
     Ok(())
 }

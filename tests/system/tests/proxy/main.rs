@@ -32,6 +32,7 @@ mod route;
 mod rush;
 mod safety;
 mod schema;
+mod searches;
 mod servers;
 mod shortcuts;
 mod skip_locked;

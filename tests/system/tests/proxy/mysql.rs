@@ -10,6 +10,7 @@ mod ordinary;
 mod queues;
 mod relay;
 mod remnants;
+mod searches;
 mod skip_locked;
 mod state;
 mod transactions;

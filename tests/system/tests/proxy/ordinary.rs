@@ -127,10 +127,8 @@ async fn non_global_write_does_not_build_on_an_undone_value() -> Result<()> {
     proxy.client_in(xid).await?.ok(&[TAKE]).await?;
     let mut client = strict(&f, &proxy, &[LOCAL, "BEGIN", "SELECT count FROM stock"]).await?;
     f.roll_back(xid).await?;
-    client
-        .ok(&["UPDATE stock SET count = 149 WHERE product = 1"])
-        .await?;
-    assert_eq!(client.run("COMMIT").await?, "error 40001, idle");
+    let write = "UPDATE stock SET count = 149 WHERE product = 1";
+    assert_eq!(client.run(write).await?, "error 40001, failed");
     assert_eq!(f.count().await?, 100);
     Ok(())
 }

@@ -8,7 +8,7 @@ use accede_rm_agent::schema;
 use accede_test_servers::until;
 use anyhow::{Result, ensure};
 
-use crate::fixture::{ALLOW_UNMARKED, Fixture, TAKE};
+use crate::fixture::{ALLOW_UNMARKED, Fixture, NOWAIT, TAKE};
 
 const LOCAL: &str = "SET accede.xid = 'local'";
 
@@ -34,7 +34,7 @@ async fn fixture() -> Result<Fixture> {
 #[tokio::test]
 async fn ordinary_write_waits_whenever_a_rollback_concerns_it() -> Result<()> {
     let f = fixture().await?;
-    let proxy = f.proxy(PATIENT).await?;
+    let proxy = f.proxy(&[PATIENT, NOWAIT].concat()).await?;
     let mut client = proxy.client().await?;
     client.ok(&[LOCAL]).await?;
     for (branch, ordinary) in [

@@ -335,7 +335,7 @@ async fn statement_with_unknown_rows_waits_for_the_writers_of_its_table() -> Res
     const UNKNOWN: &str =
         "UPDATE stock SET count = (1 BETWEEN SYMMETRIC 2 AND 0)::int WHERE product";
     let f = Fixture::without_queues().await?;
-    let proxy = f.proxy(&["--lock-wait", "1m"]).await?;
+    let proxy = f.proxy(&["--lock-wait", "1m", "--reads", "nowait"]).await?;
     let single = format!("{UNKNOWN} = 1");
     for (sql, commits) in [
         (&*single, false),

@@ -1,11 +1,13 @@
 //! Checks that no write builds on a value that was undone, through the proxy or with the library.
+//!
+//! A search returns such a value unprotected only in a cycle, or with `--reads nowait`.
 
-use accede_proto::v1::Status;
+use accede_proto::{Xid, v1::Status};
 use accede_rm_agent::{Error, is_retryable};
 use anyhow::Result;
 
 use crate::{
-    fixture::{Fixture, TAKE},
+    fixture::{Fixture, NOWAIT, TAKE},
     route::{Route, Routes},
 };
 
@@ -20,6 +22,23 @@ fn assert_stale<T: std::fmt::Debug>(result: sqlx::Result<T>, route: &Route) {
         error.to_string().contains("read again"),
         "{route:?}: {error}"
     );
+}
+
+/// Begins a writer, and a reader whose searches go ahead of it because the writer waits for the reader.
+async fn writer_and_reader(f: &Fixture, route: &Route) -> Result<(Xid, Xid)> {
+    let (writer, reader) = (f.begin().await?, f.begin().await?);
+    let id = f
+        .number("SELECT max(id) FROM (SELECT id FROM event UNION SELECT 1000) ids")
+        .await?
+        + 1;
+    route
+        .run(reader, &format!("INSERT INTO event VALUES ({id}, 2)"))
+        .await?;
+    route
+        .run(writer, &format!("SELECT FROM event WHERE id = {id}"))
+        .await?;
+    f.until_awaited(reader).await?;
+    Ok((writer, reader))
 }
 
 #[tokio::test]
@@ -37,7 +56,7 @@ async fn write_after_reading_an_undone_value_fails_and_its_retry_succeeds() -> R
         .iter()
         .flat_map(|route| writes.map(|write| (route, write)))
     {
-        let (first, second) = (f.begin().await?, f.begin().await?);
+        let (first, second) = writer_and_reader(&f, route).await?;
         route.run(first, SET_600).await?;
         let mut local = route.begin(second).await?;
         local
@@ -64,7 +83,7 @@ async fn stale_read_is_detected_even_if_the_same_value_is_written_again() -> Res
     let routes = Routes::new(&f).await?;
     let checked = "UPDATE stock SET count = 0 WHERE product = 1 AND count = 99";
     for route in &routes.both {
-        let (first, reader, third) = (f.begin().await?, f.begin().await?, f.begin().await?);
+        let ((first, reader), third) = (writer_and_reader(&f, route).await?, f.begin().await?);
         route.run(first, TAKE).await?;
         assert_eq!(route.run(reader, READ).await?.numbers, [99]);
         // Occupy the pooled connection that ran the read, so that the write runs on another
@@ -88,7 +107,7 @@ async fn stale_read_check_allows_writes_to_other_rows_and_to_rows_read_after_the
     let f = Fixture::new().await?;
     let routes = Routes::new(&f).await?;
     for route in &routes.both {
-        let (first, early, late) = (f.begin().await?, f.begin().await?, f.begin().await?);
+        let ((first, early), late) = (writer_and_reader(&f, route).await?, f.begin().await?);
         route.run(first, SET_600).await?;
         route.run(early, READ).await?;
         route
@@ -121,7 +140,7 @@ async fn library_retries_only_closures_that_read_the_value_again() -> Result<()>
         (&[SET_599], false),
     ];
     for (statements, succeeds) in closures {
-        let (first, second) = (f.begin().await?, f.begin().await?);
+        let (first, second) = writer_and_reader(&f, route).await?;
         route.run(first, SET_600).await?;
         route.run(second, READ).await?;
         f.roll_back(first).await?;
@@ -156,7 +175,7 @@ async fn stale_read_check_needs_only_the_insert_privilege_on_undo_log() -> Resul
         "CREATE ROLE {role}; GRANT INSERT ON undo_log TO {role}; GRANT ALL ON stock TO {role}"
     );
     f.client().await?.ok(&[&grants]).await?;
-    let (proxy, first, second) = (f.proxy(&[]).await?, f.begin().await?, f.begin().await?);
+    let (proxy, first, second) = (f.proxy(NOWAIT).await?, f.begin().await?, f.begin().await?);
     proxy.client_in(first).await?.ok(&[SET_600]).await?;
     let mut client = proxy.client_in(second).await?;
     client.ok(&[&format!("SET ROLE {role}"), READ]).await?;
@@ -179,7 +198,7 @@ async fn retrying_one_stale_row_does_not_clear_the_check_for_another() -> Result
     let read =
         "UPDATE customer SET email = email WHERE id = 1 RETURNING (SELECT max(count) FROM stock)";
     for route in &routes.both {
-        let (first, second) = (f.begin().await?, f.begin().await?);
+        let (first, second) = writer_and_reader(&f, route).await?;
         route.run(first, "UPDATE stock SET count = 600").await?;
         assert_eq!(route.run(second, read).await?.numbers, [600]);
         f.roll_back(first).await?;
@@ -203,7 +222,7 @@ async fn stale_read_is_detected_under_a_repeatable_read_snapshot_older_than_the_
     f.client().await?.ok(&[&level]).await?;
     let routes = Routes::new(&f).await?;
     for route in &routes.both {
-        let (first, second) = (f.begin().await?, f.begin().await?);
+        let (first, second) = writer_and_reader(&f, route).await?;
         route
             .run(first, "INSERT INTO stock VALUES (9, 600)")
             .await?;
@@ -234,7 +253,8 @@ async fn write_is_refused_only_if_an_earlier_read_could_have_seen_the_undone_tra
         ("SELECT id::int FROM customer", false),
         ("SELECT 1 AS stock", false),
         ("UPDATE stock SET count = 5 WHERE product = 3", false),
-        ("SELECT count FROM stock WHERE product = 2", true),
+        ("SELECT count FROM stock WHERE product = 2", false),
+        (READ, true),
         // The undone transaction has copied the value into this table.
         ("SELECT id FROM event", true),
         ("SELECT count FROM counts", true),
@@ -246,7 +266,7 @@ async fn write_is_refused_only_if_an_earlier_read_could_have_seen_the_undone_tra
     ];
     for route in &routes.both {
         for (read, is_refused) in reads {
-            let (first, second) = (f.begin().await?, f.begin().await?);
+            let (first, second) = writer_and_reader(&f, route).await?;
             route.run(first, SET_600).await?;
             route
                 .run(first, "INSERT INTO event VALUES (600, 1)")
@@ -271,22 +291,17 @@ async fn write_is_refused_only_if_an_earlier_read_could_have_seen_the_undone_tra
 #[tokio::test(flavor = "multi_thread")]
 async fn read_still_counts_after_its_statement_has_run_again_behind_the_undo() -> Result<()> {
     let f = Fixture::new().await?;
-    let routes = Routes::new(&f).await?;
+    let (proxy, first, second) = (f.proxy(NOWAIT).await?, f.begin().await?, f.begin().await?);
     let copy = |product| format!("UPDATE stock SET count = ({READ}) WHERE product = {product}");
-    for route in &routes.both {
-        let (first, second) = (f.begin().await?, f.begin().await?);
-        route.run(first, SET_600).await?;
-        let mut local = route.begin(second).await?;
-        local.run(&copy(2)).await?;
-        let (again, undo) = (copy(1), async {
-            f.until_queued(second, 1).await?;
-            f.roll_back(first).await
-        });
-        let (written, undone) = tokio::join!(local.run(&again), undo);
-        written?;
-        undone?;
-        assert_stale(local.commit().await, route);
-    }
+    proxy.client_in(first).await?.ok(&[SET_600]).await?;
+    let mut client = proxy.client_in(second).await?;
+    client.ok(&["BEGIN", &copy(2)]).await?;
+    client.query(&copy(1)).send().await?;
+    f.until_queued(second, 1).await?;
+    f.roll_back(first).await?;
+    assert_eq!(client.answer().await?, "UPDATE 1, open");
+    assert_eq!(client.run("COMMIT").await?, "error 40001, idle");
+    assert!(client.error.contains("read again"), "{}", client.error);
     Ok(())
 }
 

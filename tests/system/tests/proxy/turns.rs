@@ -8,7 +8,7 @@ use rustix::process::Signal;
 use tokio::time::timeout;
 
 use crate::{
-    fixture::{Fixture, TAKE},
+    fixture::{Fixture, NOWAIT, TAKE},
     route::{Route, Routes},
 };
 
@@ -134,7 +134,7 @@ async fn check_with_for_update_does_not_fail_a_later_write_for_what_came_after_i
 async fn for_update_that_has_gone_ahead_and_seen_an_undone_value_fails_a_later_write() -> Result<()>
 {
     let f = Fixture::without_queues().await?;
-    let proxy = f.proxy(&[]).await?;
+    let proxy = f.proxy(NOWAIT).await?;
     let (declined, checker) = (f.begin().await?, f.begin().await?);
     proxy.client_in(declined).await?.ok(&[TAKE]).await?;
     let mut client = proxy.client_in(checker).await?;

@@ -183,13 +183,6 @@ async fn commit_is_refused_if_capture_triggers_were_disabled_after_its_snapshot(
         .ok(&["ALTER TABLE stock DISABLE TRIGGER USER"])
         .await?;
 
-    client.ok(&[TAKE]).await?;
-    assert_eq!(client.run("COMMIT").await?, "error 0A000, idle");
-    assert!(
-        client.error.contains("accede schema capture"),
-        "{}",
-        client.error
-    );
     sqlx::query("SELECT run($1)")
         .bind("UPDATE stock SET count = 0 WHERE product = 2")
         .execute(&mut *transaction)
@@ -201,6 +194,13 @@ async fn commit_is_refused_if_capture_triggers_were_disabled_after_its_snapshot(
     assert!(
         error.to_string().contains("accede schema capture"),
         "{error}"
+    );
+    client.ok(&[TAKE]).await?;
+    assert_eq!(client.run("COMMIT").await?, "error 0A000, idle");
+    assert!(
+        client.error.contains("accede schema capture"),
+        "{}",
+        client.error
     );
     f.roll_back(xid).await?;
     assert_eq!(f.rows().await?, before);

@@ -3,11 +3,15 @@
 
 use std::{fmt::Write as _, sync::Arc};
 
-use accede_proto::v1::{ListRowLocksRequest, operator_client::OperatorClient};
+use accede_proto::v1::{
+    GetTransactionRequest, ListRowLocksRequest, ListTransactionsRequest,
+    operator_client::OperatorClient,
+};
 use accede_rm_agent::{AtTransaction, is_retryable};
 use accede_tests::eventually;
 use accede_tm_client::{GlobalTransaction, Options};
 use tokio::task::JoinHandle;
+use tonic::transport::Channel;
 
 use crate::stock::{Fixture, SOON};
 use accede_test_servers::assert_generated;
@@ -68,9 +72,9 @@ const ANOMALIES: [&str; 9] = [
 fn claimed(mode: ReadMode) -> [bool; 9] {
     match mode {
         Outside => [true; 9],
-        Branch => [false, true, true, true, true, true, true, false, true],
+        Branch => [false, false, true, true, true, true, true, false, false],
         BranchForUpdate | GlobalLock => {
-            [false, false, false, true, false, false, true, false, true]
+            [false, false, false, true, false, false, true, false, false]
         }
     }
 }
@@ -161,6 +165,23 @@ async fn reset(s: &Fixture) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// Whether a search waits for one of the open transactions.
+async fn has_search(mut operator: OperatorClient<Channel>) -> Option<bool> {
+    let open = operator.list_transactions(ListTransactionsRequest::default());
+    for summary in open.await.ok()?.into_inner().transactions {
+        let detail = operator.get_transaction(GetTransactionRequest { xid: summary.xid });
+        let waits = detail.await.ok()?.into_inner().database_waits;
+        let mut waiters = waits
+            .into_iter()
+            .flat_map(|it| it.waits)
+            .flat_map(|it| it.waiter);
+        if waiters.any(|waiter| waiter.state == accede_proto::waits::SEARCHING) {
+            return Some(true);
+        }
+    }
+    Some(false)
+}
+
 /// Waits until the task has finished, or is blocked at the coordinator or in the database.
 async fn ended_or_waits<T>(s: &Fixture, task: &JoinHandle<T>) -> anyhow::Result<()> {
     let operator = OperatorClient::connect(s.url.clone()).await?;
@@ -173,7 +194,7 @@ async fn ended_or_waits<T>(s: &Fixture, task: &JoinHandle<T>) -> anyhow::Result<
             .fetch_one(s.pool.plain())
             .await
             .ok()?;
-        (task.is_finished() || waits || blocked > 0).then_some(())
+        (task.is_finished() || waits || blocked > 0 || has_search(operator).await?).then_some(())
     })
     .await
 }
@@ -190,6 +211,8 @@ async fn until_done<T>(
             Ok(value) => match client.commit().await {
                 Ok(()) => return Ok(value),
                 Err(error) if error.downcast_ref().is_some_and(is_retryable) => {}
+                // The global commit has waited for a writer, which has then rolled back.
+                Err(error) if error.to_string().contains("retryable") => {}
                 Err(error) => return Err(error),
             },
             Err(error) if is_retryable(&error) => client.give_up().await?,
@@ -212,7 +235,7 @@ async fn dirty_write(s: &Arc<Fixture>, mode: ReadMode) -> anyhow::Result<bool> {
     first.give_up().await?;
     second.await??;
     let mut operator = OperatorClient::connect(s.url.clone()).await?;
-    let get = accede_proto::v1::GetTransactionRequest { xid: xid.as_u64() };
+    let get = GetTransactionRequest { xid: xid.as_u64() };
     let status = eventually("the rollback ends or is stuck", SOON, async || {
         let detail = operator
             .clone()

@@ -80,6 +80,7 @@ impl Peer {
                 orders: Arc::clone(&context.orders),
                 metrics: Arc::clone(&context.metrics),
                 victims: Arc::clone(&context.victims),
+                written_tables: Arc::clone(&context.written_tables),
             }),
             resources: Default::default(),
             announced: Default::default(),

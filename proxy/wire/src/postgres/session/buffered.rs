@@ -8,10 +8,10 @@ use bytes::BytesMut;
 
 use super::Session;
 use crate::{
-    Scope, limits,
+    Scope, Statement, limits,
     postgres::{
         message::{HEADER_BYTES, backend, frontend},
-        queue::Owner,
+        queue::{Effect, Owner, Sent},
     },
 };
 
@@ -43,12 +43,15 @@ impl<R> Session<R> {
     pub(super) fn output_for(&mut self, tag: u8, length: usize) -> &mut BytesMut {
         use backend::*;
         let transaction = &self.transaction;
-        let is_result = matches!(
-            tag,
-            DATA_ROW | COMMAND_COMPLETE | PORTAL_SUSPENDED | ERROR_RESPONSE
-        );
-        let is_uncertain = transaction.is_wrapped || !transaction.doubts.is_empty();
-        let max_bytes = if transaction.has_changes {
+        // JDBC sends BEGIN in one batch with a query, which may have to be repeated without it.
+        let is_begin = |sent: &Sent| matches!(sent.effect, Effect::Ran(Statement::Begin));
+        let is_result = match tag {
+            COMMAND_COMPLETE => !self.unanswered.front().is_some_and(is_begin),
+            _ => matches!(tag, DATA_ROW | PORTAL_SUSPENDED | ERROR_RESPONSE),
+        };
+        let is_uncertain =
+            transaction.is_wrapped || !transaction.doubts.is_empty() || self.review.is_due;
+        let max_bytes = if transaction.has_changes || self.review.holds_more {
             limits::HELD_BYTES
         } else {
             limits::BUFFERED_BYTES
@@ -60,6 +63,7 @@ impl<R> Session<R> {
         if self.buffered.is_empty() {
             if !is_result || !is_uncertain || size > max_bytes {
                 self.transaction.has_released |= is_result && self.transaction.is_wrapped;
+                self.review.again.take_if(|_| is_result);
                 return &mut self.io.to_client;
             }
             self.buffered.scope = self.scope;
@@ -72,6 +76,7 @@ impl<R> Session<R> {
             let buffered = std::mem::take(&mut self.buffered.bytes);
             self.io.to_client.extend_from_slice(&buffered);
             self.buffered.parsed.clear();
+            self.review.again = None;
             self.transaction.has_released |= self.transaction.is_wrapped;
         }
     }

@@ -136,7 +136,7 @@ impl<R: Rules> Session<R> {
 
     fn must_wait(&self, tag: u8) -> bool {
         let Some(last) = self.unanswered.back() else {
-            return self.commit.is_some();
+            return self.commit.is_some() || self.review.is_wanted;
         };
         // The handling of the next statement depends on whether a transaction is still open.
         let may_end = ends_with_ready(last.tag) || last.ends_transaction() && tag != SYNC;
@@ -235,7 +235,7 @@ impl<R: Rules> Session<R> {
             | Statement::Copy
             | Statement::Search(_)
             | Statement::Irreversible(_) => {
-                if let Some(verdict) = self.take_turn(header) {
+                if let Some(verdict) = self.take_turn(header, &statement) {
                     return Ok(verdict);
                 }
                 self.join(tag, isolation);
@@ -243,8 +243,15 @@ impl<R: Rules> Session<R> {
                     self.watch_tables(tag);
                 }
             }
+            Statement::Read if self.scope() == Scope::Local => {
+                if let Some(verdict) = self.take_turn(header, &statement) {
+                    return Ok(verdict);
+                }
+            }
             _ if !runs => {}
-            Statement::SetScope(_) | Statement::ShowState if !self.is_up_to_date() => {
+            Statement::SetScope(_) | Statement::SetReads(_) | Statement::ShowState
+                if !self.is_up_to_date() =>
+            {
                 return Ok(Verdict::Wait);
             }
             Statement::ShowState => {
@@ -257,12 +264,9 @@ impl<R: Rules> Session<R> {
                 self.scope = scope.or(self.default_scope);
                 // Before a Sync, the server may be in a transaction that no BEGIN has opened.
                 self.transaction.is_late |= self.is_in_block() || self.is_unsynced;
-                self.reply_complete("SET");
-                if tag == QUERY {
-                    self.reply_ready();
-                }
-                return Ok(Verdict::Drop);
+                return Ok(self.set_reads(tag, true));
             }
+            Statement::SetReads(wait) => return Ok(self.set_reads(tag, *wait)),
             Statement::Commit if self.transaction.target.is_some() => {
                 if let Some(verdict) = self.intercept_commit(header) {
                     return Ok(verdict);
@@ -288,6 +292,7 @@ impl<R: Rules> Session<R> {
             _ => {}
         }
         self.send_answered_begin(tag);
+        self.review.has_run |= runs && statement != Statement::Begin;
         let transaction = &mut self.transaction;
         transaction.label = transaction.label.max(label);
         transaction.is_more_than_reads |= runs && !is_read;
@@ -296,7 +301,11 @@ impl<R: Rules> Session<R> {
         }
         transaction.is_unforeseeable |=
             runs && matches!(statement, Statement::RollbackTo | Statement::Lock(_));
-        let is_replaced = statement == Statement::ShowState && matches!(tag, QUERY | PARSE);
+        let replacement = match statement {
+            Statement::ShowState => Some(state::QUERY),
+            Statement::ShowReads => Some(state::READS_QUERY),
+            _ => None,
+        };
         let effect = match change {
             Some(change) => self.names.propose(change).map(|()| Effect::Name)?,
             None if runs => Effect::Ran(statement),
@@ -308,8 +317,8 @@ impl<R: Rules> Session<R> {
         if tag == PARSE && self.is_involved() {
             self.note_created(header);
         }
-        if is_replaced {
-            self.send_state_query(header);
+        if let Some(sql) = replacement.filter(|_| matches!(tag, QUERY | PARSE)) {
+            self.send_replaced(header, sql);
             return Ok(Verdict::Drop);
         }
         Ok(if is_rewritten {
@@ -387,8 +396,8 @@ impl<R: Rules> Session<R> {
         Some(match (header.tag, first) {
             (QUERY, _) => (classify(body), None),
             (PARSE, name) => {
-                let (statement, text) = (classify(rest), string(rest).0);
-                let text = (text.len() < rest.len()).then_some(text);
+                let statement = classify(rest);
+                let text = (body.len() == header.length).then_some(rest);
                 let change = self.names.prepare(name, &statement, text);
                 (statement, change)
             }
@@ -411,6 +420,9 @@ impl<R: Rules> Session<R> {
         let sql = string(text).0;
         if state::is_question(sql) {
             return Statement::ShowState;
+        }
+        if sql == state::READS_QUESTION && self.rules.reads_wait() {
+            return Statement::ShowReads;
         }
         match self.rules.classify(sql) {
             // Only the start of a long text was read.

@@ -41,6 +41,7 @@ impl<R: Rules> Session<R> {
     /// Notes an error on its way to the client.
     pub(super) fn note_error(&mut self, error: &ErrorResponse) {
         self.script.abandon();
+        self.drop_searches();
         let Some(xid) = self.transaction.joined.xid().or(self.xid()) else {
             return;
         };

@@ -2,7 +2,7 @@
 
 use bytes::BufMut as _;
 
-use super::{Session, Status};
+use super::{Session, Status, review::Review};
 use crate::{
     ErrorResponse, Request, Rules,
     limits::COMMAND_BYTES,
@@ -97,7 +97,7 @@ impl<R> Session<R> {
     }
 
     pub(super) fn reply_ready(&mut self) {
-        self.has_sent_write = false;
+        (self.has_sent_write, self.review) = (false, Review::default());
         self.release_buffered();
         if self.script.end_part() {
             return;

@@ -11,6 +11,7 @@ use crate::{
         guard,
         message::{self, HEADER_BYTES, Header, backend::*, frontend},
         queue::{Effect, Owner, Sent, completes, ends_with_ready},
+        state,
     },
 };
 
@@ -51,7 +52,7 @@ impl<R: Rules> Session<R> {
             };
             return self.handle(tag, body).map(|()| header.size());
         }
-        let mut is_dropped = false;
+        let mut is_dropped = self.review.drops(tag);
         if matches!(tag, NOTICE_RESPONSE | ERROR_RESPONSE) {
             // Either may be long because it quotes a statement. Its SQLSTATE comes first, so read
             // only the start.
@@ -127,6 +128,9 @@ impl<R: Rules> Session<R> {
 
     fn handle(&mut self, tag: u8, body: &[u8]) -> Result<(), ErrorResponse> {
         if let Some(login) = &mut self.login {
+            if tag == READY_FOR_QUERY && self.rules.reads_wait() {
+                state::announce_waiting_reads(&mut self.io.to_client);
+            }
             login.relay(tag, body, &mut self.io.to_client)?;
             match tag {
                 BACKEND_KEY_DATA => self.cancel_key = Some(body.to_vec()),
@@ -173,7 +177,8 @@ impl<R: Rules> Session<R> {
                 if let Some(backend) = self.transaction.backend {
                     self.rules.note(Event::Backend(backend));
                 }
-                if let Ok([_, snapshot]) = <[String; 2]>::try_from(columns) {
+                if let Ok([_, snapshot, isolation]) = <[String; 3]>::try_from(columns) {
+                    self.rules.note(Event::Isolation(&isolation));
                     self.note_snapshot(snapshot);
                 }
             }
@@ -292,6 +297,9 @@ impl<R: Rules> Session<R> {
     /// Sends ReadyForQuery to the client, after uncertain responses are rechecked and any
     /// transaction that the proxy opened for autocommit statements has ended.
     pub(super) fn ready_for_client(&mut self) {
+        if self.start_review() {
+            return;
+        }
         let (is_wrapped, has_failed) = (
             self.transaction.is_wrapped && !self.script.goes_on(),
             self.transaction.status == Status::Failed,

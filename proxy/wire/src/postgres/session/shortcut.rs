@@ -174,6 +174,12 @@ impl<R: Rules> Session<R> {
         else {
             return;
         };
+        if matches!(progress, Progress::Sent)
+            && !is_for_reads
+            && self.transaction.status == Status::Idle
+        {
+            self.drop_searches();
+        }
         match (progress, self.transaction.status) {
             (Progress::Refused, _) => {
                 self.rules

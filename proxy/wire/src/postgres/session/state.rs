@@ -6,7 +6,7 @@ use crate::{
     postgres::{
         doubt::NONE,
         message::{Header, backend, frontend, string},
-        state::{self, COLUMN, QUERY, TAG},
+        state::{self, COLUMN, TAG},
     },
 };
 
@@ -37,12 +37,12 @@ impl<R> Session<R> {
     }
 
     /// Sends the client's Query or Parse with a text that the server can answer.
-    pub(super) fn send_state_query(&mut self, header: Header) {
+    pub(super) fn send_replaced(&mut self, header: Header, sql: &str) {
         if header.tag == frontend::QUERY {
-            return self.send(header.tag, &[QUERY.as_bytes(), b"\0"]);
+            return self.send(header.tag, &[sql.as_bytes(), b"\0"]);
         }
         let head = header.body(&self.io.from_client, limits::HEAD_BYTES);
         let name = string(head.unwrap_or_default()).0.to_vec();
-        self.send(header.tag, &[&name, b"\0", QUERY.as_bytes(), b"\0", NONE]);
+        self.send(header.tag, &[&name, b"\0", sql.as_bytes(), b"\0", NONE]);
     }
 }

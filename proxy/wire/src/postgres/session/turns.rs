@@ -2,7 +2,7 @@
 
 use super::{Session, Status, client::Verdict};
 use crate::{
-    ErrorResponse, Event, Rules, Scope, Start, limits,
+    ErrorResponse, Event, Rules, Scope, Start, Statement, Upcoming, limits,
     postgres::message::{Header, frontend::*, parameter_values, string},
 };
 
@@ -32,7 +32,7 @@ impl<R: Rules> Session<R> {
     /// Precedes a message about a statement that may read or write rows. Returns `None` if it may pass.
     ///
     /// A prepared statement waits at its Bind, where the server may already take its snapshot.
-    pub(super) fn take_turn(&mut self, header: Header) -> Option<Verdict> {
+    pub(super) fn take_turn(&mut self, header: Header, statement: &Statement) -> Option<Verdict> {
         let (tag, scope) = (header.tag, self.scope());
         if !matches!(tag, QUERY | BIND | FUNCTION_CALL) {
             return None;
@@ -42,7 +42,7 @@ impl<R: Rules> Session<R> {
             return None;
         }
         let start = match &self.turn {
-            Turn::Unasked => self.show_statement(header),
+            Turn::Unasked => self.show_statement(header, statement),
             Turn::Awaited => Start::AfterWait,
             Turn::Granted => Start::AfterSnapshot,
             Turn::Refused(error) => return Some(self.refuse(tag, &error.clone())),
@@ -55,31 +55,46 @@ impl<R: Rules> Session<R> {
             Start::AfterSnapshot => transaction.must_rejoin = true,
             Start::AfterWait => self.turn = Turn::Awaited,
         }
-        self.awaits_turn().then_some(Verdict::Wait)
+        if self.awaits_turn() {
+            return Some(Verdict::Wait);
+        }
+        self.note_search(header);
+        None
     }
 
-    fn show_statement(&mut self, header: Header) -> Start {
+    fn show_statement(&mut self, header: Header, statement: &Statement) -> Start {
         let xid = self.xid();
         if std::mem::take(&mut self.transaction.has_unseen_work) {
-            self.rules.before_statement(xid, None, None);
+            self.rules.before_statement(xid, Upcoming::default());
         }
         let input = &self.io.from_client;
         let body =
             (header.body(input, header.length)).or_else(|| header.body(input, limits::HEAD_BYTES));
         let (first, rest) = string(body.unwrap_or_default());
-        let (sql, values) = match header.tag {
-            QUERY if first.len() + 1 == header.length => (Some(first), None),
+        let mut upcoming = Upcoming {
+            may_repeat: self.repeatable_length().is_some(),
+            ..Upcoming::default()
+        };
+        match header.tag {
+            QUERY if first.len() + 1 == header.length => upcoming.sql = Some(first),
             BIND => {
                 let (name, rest) = string(rest);
-                let values = parameter_values(rest).unwrap_or_default();
-                (self.names.text(name), Some(values))
+                let (sql, types) = self.names.text_and_types(name).unzip();
+                (upcoming.sql, upcoming.types) = (sql, types.unwrap_or_default());
+                upcoming.values = Some(parameter_values(rest).unwrap_or_default());
             }
-            _ => (None, None),
-        };
-        if let Some(sql) = sql.filter(|_| xid.is_some()) {
+            _ => {}
+        }
+        // A write whose text is too long to keep is a bulk INSERT.
+        upcoming.may_search = upcoming.sql.is_some()
+            || matches!(
+                statement,
+                Statement::Work | Statement::Read | Statement::Search(_)
+            );
+        if let Some(sql) = upcoming.sql.filter(|_| xid.is_some()) {
             self.transaction.writes.note_statement(sql);
         }
-        self.rules.before_statement(xid, sql, values)
+        self.rules.before_statement(xid, upcoming)
     }
 
     /// Notes the snapshot that a join has returned.

@@ -3,6 +3,7 @@
 use anyhow::Result;
 
 use super::{Fixture, TAKE, client::MULTI_STATEMENTS};
+use crate::fixture::NOWAIT;
 
 const LOCK: &str = "SELECT count FROM stock WHERE product = 1 FOR UPDATE";
 
@@ -64,7 +65,7 @@ async fn ordinary_write_that_times_out_fails_alone() -> Result<()> {
 
 #[tokio::test]
 async fn reads_outlast_a_branch_that_ends_inside_its_transaction() -> Result<()> {
-    let f = Fixture::new(&[]).await?;
+    let f = Fixture::new(NOWAIT).await?;
     let detours: [&[&str]; 3] = [
         &[
             "SAVEPOINT a",
@@ -91,7 +92,7 @@ async fn reads_outlast_a_branch_that_ends_inside_its_transaction() -> Result<()>
 
 #[tokio::test]
 async fn conflict_is_retryable_only_if_nothing_of_its_text_has_committed() -> Result<()> {
-    let f = Fixture::new(&[]).await?;
+    let f = Fixture::new(NOWAIT).await?;
     for (start, number) in [("BEGIN", 1213), ("SELECT 1", 1180)] {
         let (holder, mut client) = (f.undecided().await?, f.client_with(MULTI_STATEMENTS).await?);
         client.set(f.begin().await?).await?;
@@ -124,7 +125,7 @@ async fn conflict_under_mariadbs_snapshot_isolation_is_reported_as_a_deadlock() 
 
 #[tokio::test]
 async fn write_that_builds_on_an_undone_value_fails_until_it_reads_again() -> Result<()> {
-    let f = Fixture::new(&[]).await?;
+    let f = Fixture::new(NOWAIT).await?;
     let (holder, mut client) = (f.undecided().await?, f.client_in(f.begin().await?).await?);
     let read = "SELECT count FROM stock WHERE product = 1";
     assert_eq!(client.value(read).await?, "99");

@@ -84,7 +84,7 @@ async fn writes_that_leave_undecided_rows_alone_need_no_coordinator() -> Result<
     let mut client = f.client_in("local").await?;
     let unrelated = [
         "UPDATE stock SET count = 5 WHERE product > 1",
-        "UPDATE stock SET count = 6 WHERE product = 2 AND EXISTS (SELECT 1 FROM part)",
+        "UPDATE stock SET count = 6 WHERE product = 2 AND EXISTS (SELECT 1 FROM part WHERE id = 2)",
         "UPDATE stock SET count = 7 WHERE product > YEAR(NOW()) / 2000 AND CURRENT_DATE > 0",
         "UPDATE stock SET count = 8 WHERE product > 1 ORDER BY count LIMIT 1",
         "DELETE FROM stock WHERE product = 3 LIMIT 1",
@@ -94,7 +94,7 @@ async fn writes_that_leave_undecided_rows_alone_need_no_coordinator() -> Result<
         "INSERT INTO part VALUES (7, 2), (8, NULL)",
         "DELETE FROM item WHERE name = 'b'",
         "UPDATE IGNORE note SET text = 'call stock'",
-        "INSERT INTO note SELECT count FROM stock",
+        "INSERT INTO note SELECT count FROM stock WHERE product > 1",
         "SELECT * FROM note FOR UPDATE",
         "CALL report()",
     ];

@@ -94,14 +94,8 @@ async fn snapshot_from_before_the_xid_cannot_bring_an_undone_value_back() -> Res
             client.ok(if is_stale { &[] } else { opening }).await?;
             let xid = f.begin().await?;
             client.set(xid).await?;
-            client
-                .ok(&["SELECT * FROM stock", "UPDATE stock SET count = 5"])
-                .await?;
-            let error = client
-                .query("COMMIT")
-                .await?
-                .error
-                .map(|error| error.number);
+            let read = client.query("SELECT * FROM stock").await?;
+            let error = read.error.map(|error| error.number);
             assert_eq!(error, is_stale.then_some(1213), "{opening:?}");
             f.roll_back(xid).await?;
         }

@@ -1,0 +1,144 @@
+//! Reads what a name in a statement stands for.
+//!
+//! Each row of the database's query is a fact: its kind, and up to three texts.
+//!
+//! | Kind | Texts |
+//! |---|---|
+//! | `table` | the schema and the name under which the rows are recorded |
+//! | `column` | its name, its [sort](Sort), and the signature of its type |
+//! | `key` | a column of the primary key |
+//! | `policies` | whether they hide rows from the agent |
+//! | `reads` | SQL that runs when the name is used, or NULL if that is unknown |
+//! | `insert`, `update`, `delete` | SQL that such a write triggers |
+
+use std::sync::Arc;
+
+use super::{AtPool, Author, Dialect, Role, Statement};
+use crate::{
+    at::{
+        access::{
+            Syntax,
+            search::{Column, Event, Mentions, Relation, Sort},
+        },
+        statement::TableName,
+    },
+    clock, limits,
+};
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(crate) enum Name {
+    /// A table or a view. Without a schema, it stands for all of its namesakes.
+    Relation(TableName),
+    Routine(String),
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Object {
+    /// Its schema is empty if several have such a table.
+    pub(super) table: Option<Arc<Relation>>,
+    /// The names under which its rows are recorded.
+    pub(super) recorded_as: Vec<String>,
+    pub(super) reads: Vec<Mentions>,
+    pub(super) triggers: Vec<(Event, Mentions)>,
+}
+
+fn sort(name: &str) -> Sort {
+    match name {
+        "integer" => Sort::Integer,
+        "uuid" => Sort::Uuid,
+        "text" => Sort::Text,
+        "other" => Sort::Other,
+        "labels" => Sort::Labels,
+        "presence" => Sort::Presence,
+        _ => Sort::Derived,
+    }
+}
+
+impl Object {
+    fn of(facts: Vec<[Option<String>; 4]>, syntax: Syntax) -> Self {
+        let (mut object, mut table) = (Self::default(), Relation::default());
+        for [kind, first, second, third] in facts {
+            let (is_known, first) = (first.is_some(), first.unwrap_or_default());
+            let (second, third) = (second.unwrap_or_default(), third.unwrap_or_default());
+            let mut add_trigger = |event| {
+                object
+                    .triggers
+                    .push((event, Mentions::in_trigger(&first, syntax)))
+            };
+            match kind.as_deref().unwrap_or_default() {
+                "table" => {
+                    table.schema = if object.recorded_as.is_empty() {
+                        first
+                    } else {
+                        String::new()
+                    };
+                    object.recorded_as.push(second);
+                }
+                "column" => match table.columns.iter_mut().find(|known| known.name == first) {
+                    // Two namesakes disagree about it.
+                    Some(known) => known.sort = Sort::Derived,
+                    None => table.columns.push(Column {
+                        name: first,
+                        sort: sort(&second),
+                        signature: third,
+                    }),
+                },
+                "key" => table.key.push(first),
+                "policies" => {
+                    (table.has_policies, table.hides_rows) =
+                        (true, table.hides_rows || first == "true")
+                }
+                "insert" => add_trigger(Event::Insert),
+                "update" => add_trigger(Event::Update),
+                "delete" => add_trigger(Event::Delete),
+                _ if is_known => object.reads.push(Mentions::in_body(&first, syntax)),
+                _ => object.reads.push(Mentions::opaque()),
+            }
+        }
+        object.recorded_as.sort();
+        object.recorded_as.dedup();
+        if let [name] = &object.recorded_as[..] {
+            table.name.clone_from(name);
+            object.table = Some(Arc::new(table));
+        }
+        object
+    }
+}
+
+impl<DB: Dialect> AtPool<DB> {
+    /// Reads and caches what a name stands for. If that fails, it may stand for anything.
+    pub(super) async fn read_object(&self, (role, name): (Role, Name)) -> Arc<Object> {
+        let sql = DB::search_sql().expect("only called if searches are guarded");
+        let (began, query) = (clock::now(), sql.catalog_query(&name, role.as_deref()));
+        let fact = |row: &DB::Row| -> Result<[Option<String>; 4], sqlx::Error> {
+            let text = |column| DB::read_text(row, column);
+            Ok([text(0)?, text(1)?, text(2)?, text(3)?])
+        };
+        // Otherwise each statement would be delayed while the agent can get no connection.
+        let paused_until = &self.searches().catalog_paused_until;
+        let is_paused = paused_until.lock().is_some_and(|end| began < end);
+        let rows = match is_paused {
+            true => Err(sqlx::Error::PoolTimedOut),
+            false => self.look_up(Statement::text(query), Author::Agent).await,
+        };
+        if clock::now() >= began + limits::SEARCH_LOOKUP {
+            *paused_until.lock() = Some(clock::now() + limits::METADATA_RECHECK);
+        }
+        match rows.and_then(|rows| rows.iter().map(fact).collect()) {
+            Ok(facts) => {
+                let object = Arc::new(Object::of(facts, DB::SYNTAX.unwrap_or(Syntax::Postgres)));
+                self.searches()
+                    .objects
+                    .insert((role, name), Arc::clone(&object), began);
+                object
+            }
+            Err(error) => {
+                tracing::debug!(%error, ?name, "could not look up what a statement searches");
+                Arc::new(Object {
+                    reads: vec![Mentions::opaque()],
+                    ..Object::default()
+                })
+            }
+        }
+    }
+}

@@ -1,0 +1,292 @@
+//! Finds all tables that a statement searches, also through views, policies, routines and triggers.
+
+use std::{
+    collections::{BTreeSet, HashMap, HashSet},
+    hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher},
+    sync::{Arc, OnceLock},
+    time::Instant,
+};
+
+use super::{AtPool, Dialect, Name, Role, catalog::Object};
+use crate::{
+    at::{
+        access::{
+            Syntax,
+            search::{Mentions, Relation, Scan, Search},
+        },
+        statement::TableName,
+    },
+    clock, limits,
+};
+
+/// The text of a statement.
+#[derive(Clone, Copy)]
+pub(crate) struct Text<'a> {
+    /// `None` if it is unknown.
+    pub(crate) sql: Option<&'a str>,
+    /// One with its values in it seldom comes again, so its plan is not cached.
+    pub(crate) is_prepared: bool,
+    /// Present for a client of the proxy on PostgreSQL, whose locking reads nothing else checks.
+    pub(crate) role: Option<&'a Arc<str>>,
+}
+
+#[derive(Debug)]
+pub(crate) struct Plan {
+    pub(super) search: Search,
+    pub(super) text_hash: u64,
+    relations: HashMap<TableName, Arc<Relation>>,
+    /// Computed on first use, because quiet tables need none.
+    scans: OnceLock<Vec<Scan>>,
+    /// The tables of which all rows count.
+    pub(super) whole: BTreeSet<String>,
+    /// The names of all searched tables, in lowercase. The empty name stands for all there are.
+    pub(crate) tables: Vec<String>,
+    /// The same for the tables that it may write.
+    pub(super) written: BTreeSet<String>,
+    pub(crate) is_repeatable: bool,
+    /// Row locks cover its only scan, whether it finds its rows or not, because it names them by key.
+    pub(super) is_covered_by_locks: bool,
+}
+
+impl Plan {
+    pub(super) fn scans(&self) -> &[Scan] {
+        (self.scans).get_or_init(|| self.search.scans(|name| self.relations.get(name)))
+    }
+
+    pub(super) fn writes(&self) -> bool {
+        !self.written.is_empty()
+    }
+
+    /// Whether it only reads, even in the routines that it calls.
+    pub(super) fn is_query(&self) -> bool {
+        !self.search.takes_locks && (!self.writes() || self.searches_everything())
+    }
+
+    pub(super) fn searches_everything(&self) -> bool {
+        self.tables.first().is_some_and(String::is_empty)
+    }
+}
+
+type Objects = HashMap<Name, Arc<Object>>;
+
+/// What a statement reaches beyond the tables that its conditions narrow down.
+#[derive(Default)]
+struct Reach {
+    whole: BTreeSet<String>,
+    written: BTreeSet<String>,
+    is_opaque: bool,
+    has_effects: bool,
+    /// The names that must be looked up before the rest is known.
+    missing: HashSet<Name>,
+}
+
+impl Reach {
+    fn of(search: &Search, objects: &Objects) -> Self {
+        let (mut reach, mut seen) = (Self::default(), HashSet::new());
+        let mut pending = vec![&search.mentions];
+        let mut follow = |mentions: &'_ Mentions| seen.insert(std::ptr::from_ref(mentions));
+        for name in search.tables() {
+            if let Some(object) = reach.object(objects, Name::Relation(name.clone())) {
+                reach.whole.extend(
+                    object
+                        .recorded_as
+                        .iter()
+                        .filter(|_| object.table.is_none())
+                        .cloned(),
+                );
+                pending.extend(object.reads.iter().filter(|it| follow(it)));
+            }
+        }
+        while let Some(mentions) = pending.pop() {
+            reach.is_opaque |= mentions.is_opaque;
+            reach.has_effects |= mentions.has_effects();
+            let searched = mentions.searched.iter().cloned().map(Name::Relation);
+            for name in searched.chain(mentions.called.iter().cloned().map(Name::Routine)) {
+                if let Some(object) = reach.object(objects, name) {
+                    reach.whole.extend(object.recorded_as.iter().cloned());
+                    pending.extend(object.reads.iter().filter(|it| follow(it)));
+                }
+            }
+            for (name, event) in &mentions.written {
+                let (schema, name) = (None, name.clone());
+                if let Some(object) =
+                    reach.object(objects, Name::Relation(TableName { schema, name }))
+                {
+                    reach
+                        .written
+                        .extend(object.recorded_as.iter().map(|it| it.to_ascii_lowercase()));
+                    // The rows of a view go to its tables.
+                    reach.written.extend(
+                        (object.table.is_none() && !object.reads.is_empty()).then(String::new),
+                    );
+                    let fired = object.triggers.iter().filter(|it| it.0 == *event);
+                    pending.extend(fired.map(|it| &it.1).filter(|it| follow(it)));
+                }
+            }
+        }
+        reach
+    }
+
+    fn object<'o>(&mut self, objects: &'o Objects, name: Name) -> Option<&'o Object> {
+        let object = objects.get(&name).map(Arc::as_ref);
+        self.missing.extend(object.is_none().then_some(name));
+        object
+    }
+}
+
+/// A plan that still needs some objects.
+struct Draft {
+    search: Search,
+    role: Role,
+    objects: Objects,
+    /// When the oldest of them was read.
+    read: Instant,
+}
+
+impl<DB: Dialect> AtPool<DB> {
+    /// Returns `None` if the catalog must be read first.
+    pub(crate) fn known_search_plan(&self, text: Text<'_>) -> Option<Arc<Plan>> {
+        if let Some(known) = self.cached_search_plan(text) {
+            return Some(known);
+        }
+        let mut draft = draft::<DB>(text);
+        let reach = self.reach_from_cache(&mut draft);
+        reach
+            .missing
+            .is_empty()
+            .then(|| self.finish_search_plan(text, draft, reach))
+    }
+
+    pub(crate) async fn search_plan(&self, text: Text<'_>) -> Arc<Plan> {
+        if let Some(known) = self.cached_search_plan(text) {
+            return known;
+        }
+        let mut draft = draft::<DB>(text);
+        loop {
+            let reach = self.reach_from_cache(&mut draft);
+            if reach.missing.is_empty() {
+                return self.finish_search_plan(text, draft, reach);
+            }
+            for name in reach.missing {
+                let object = Box::pin(self.read_object((draft.role.clone(), name.clone()))).await;
+                // A failed lookup is not cached, and neither must its plan be.
+                if self
+                    .searches()
+                    .objects
+                    .peek(&(draft.role.clone(), name.clone()))
+                    .is_none()
+                {
+                    draft.read = draft
+                        .read
+                        .checked_sub(limits::METADATA_RECHECK)
+                        .unwrap_or(draft.read);
+                }
+                draft.objects.insert(name, object);
+            }
+        }
+    }
+
+    /// Whether a wait for the statement's rows could tell more of them than their keys.
+    pub(crate) fn may_reveal_values(&self, plan: &Plan) -> bool {
+        let has_more = |scan: &Scan| {
+            let keys = if scan.is_keyed {
+                scan.probe.tables[0].key.len()
+            } else {
+                0
+            };
+            scan.probe.conditions.len() > keys
+        };
+        !plan.tables.is_empty()
+            && self.quiet(&plan.tables).is_none()
+            && plan.scans().iter().any(has_more)
+    }
+
+    fn cached_search_plan(&self, text: Text<'_>) -> Option<Arc<Plan>> {
+        self.searches().plans.peek(&cache_key(text)?)
+    }
+
+    /// Adds the cached objects to a draft.
+    fn reach_from_cache(&self, draft: &mut Draft) -> Reach {
+        loop {
+            let (reach, known) = (
+                Reach::of(&draft.search, &draft.objects),
+                draft.objects.len(),
+            );
+            for name in &reach.missing {
+                let key = (draft.role.clone(), name.clone());
+                if let Some((object, read)) = self.searches().objects.get(&key) {
+                    draft.objects.insert(key.1, object);
+                    draft.read = draft.read.min(read);
+                }
+            }
+            if draft.objects.len() == known {
+                return reach;
+            }
+        }
+    }
+
+    fn finish_search_plan(&self, text: Text<'_>, draft: Draft, mut reach: Reach) -> Arc<Plan> {
+        let Draft {
+            search, objects, ..
+        } = draft;
+        let relation = |name: &TableName| {
+            let object = objects.get(&Name::Relation(name.clone()))?;
+            Some((name.clone(), Arc::clone(object.table.as_ref()?)))
+        };
+        reach.written.extend(reach.is_opaque.then(String::new));
+        let mut plan = Plan {
+            relations: search.tables().filter_map(relation).collect(),
+            is_repeatable: search.is_repeatable && !reach.has_effects,
+            search,
+            text_hash: BuildHasherDefault::<DefaultHasher>::new().hash_one(text.sql),
+            scans: OnceLock::new(),
+            whole: reach.whole,
+            tables: Vec::new(),
+            written: reach.written,
+            is_covered_by_locks: false,
+        };
+        let is_locked = |scan: &Scan| {
+            let is_checked_read = text.role.is_none() && plan.search.mentions.written.is_empty();
+            scan.is_keyed && (scan.is_target || is_checked_read)
+        };
+        plan.is_covered_by_locks =
+            plan.search.takes_locks && matches!(plan.scans(), [scan] if is_locked(scan));
+        let narrowed = plan
+            .relations
+            .values()
+            .filter(|_| !plan.is_covered_by_locks);
+        let narrowed = narrowed.map(|relation| &relation.name);
+        let tables = BTreeSet::from_iter(
+            narrowed
+                .chain(&plan.whole)
+                .map(|it| it.to_ascii_lowercase()),
+        );
+        plan.tables = if reach.is_opaque {
+            vec![String::new()]
+        } else {
+            Vec::from_iter(tables)
+        };
+        let plan = Arc::new(plan);
+        if let Some(key) = cache_key(text) {
+            self.searches()
+                .plans
+                .insert(key, Arc::clone(&plan), draft.read);
+        }
+        plan
+    }
+}
+
+fn cache_key(text: Text<'_>) -> Option<(Role, Arc<str>)> {
+    let is_cached = |sql: &&str| text.is_prepared && sql.len() <= limits::MAX_REMEMBERED_SQL_BYTES;
+    Some((text.role.cloned(), text.sql.filter(is_cached)?.into()))
+}
+
+fn draft<DB: Dialect>(text: Text<'_>) -> Draft {
+    let syntax = DB::SYNTAX.unwrap_or(Syntax::Postgres);
+    Draft {
+        search: (text.sql).map_or_else(|| Search::unknown(syntax), |sql| Search::of(sql, syntax)),
+        role: text.role.cloned(),
+        objects: Objects::new(),
+        read: clock::now(),
+    }
+}

@@ -1,0 +1,90 @@
+//! What a local transaction's statements can see: the rows of which time, and which of its own.
+
+use std::{collections::BTreeSet, time::Instant};
+
+use super::Plan;
+use crate::{at::access::Syntax, clock};
+
+/// The time in which a statement has taken its snapshot.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Window {
+    pub(super) from: Instant,
+    pub(super) until: Instant,
+}
+
+#[derive(Clone, Debug, Default)]
+pub(crate) struct View {
+    /// The transaction has taken no snapshot before this time.
+    opened: Option<Instant>,
+    /// It had taken one by this time.
+    fixed: Option<Instant>,
+    /// The tables that it may have written, as in [`Plan::tables`].
+    written: BTreeSet<String>,
+    pub(super) holds_locks: bool,
+}
+
+/// Whether a statement sees its transaction's snapshot, if that keeps one. InnoDB's writes see the latest rows.
+fn sees_snapshot(plan: &Plan, syntax: Syntax) -> bool {
+    let search = &plan.search;
+    syntax == Syntax::Postgres || search.reads_snapshot && search.mentions.written.is_empty()
+}
+
+impl View {
+    /// Notes that the transaction may take its snapshot from this time on.
+    pub(crate) fn open(&mut self, at: Instant) {
+        self.opened = Some(self.opened.map_or(at, |opened| opened.min(at)));
+    }
+
+    /// Precedes each statement, after its waits.
+    pub(crate) fn note(&mut self, plan: &Plan, syntax: Syntax) {
+        let has_tables = plan.search.tables().next().is_some() || !plan.tables.is_empty();
+        if sees_snapshot(plan, syntax) && (has_tables || syntax == Syntax::Postgres) {
+            self.open(clock::now());
+        }
+        self.holds_locks |= plan.search.takes_locks;
+        if !self.written.is_superset(&plan.written) {
+            self.written.extend(plan.written.iter().cloned());
+        }
+    }
+
+    /// The window of a statement that `began` then, and has returned its first result now.
+    pub(super) fn window(
+        &mut self,
+        plan: &Plan,
+        syntax: Syntax,
+        began: Instant,
+        keeps_snapshot: bool,
+    ) -> Window {
+        let now = clock::now();
+        if !keeps_snapshot || !sees_snapshot(plan, syntax) {
+            return Window {
+                from: began,
+                until: now,
+            };
+        }
+        // InnoDB takes no snapshot for a query that needs no rows, such as one with `WHERE 1 = 0`.
+        let needs_rows = || {
+            let conditions = plan.scans().iter().flat_map(|scan| &scan.probe.conditions);
+            !plan.search.takes_locks
+                && conditions
+                    .into_iter()
+                    .all(|it| it.columns().next().is_some())
+        };
+        Window {
+            from: self.opened.unwrap_or(began),
+            until: match syntax {
+                Syntax::MySql
+                    if self.fixed.is_none() && !needs_rows() || plan.search.takes_locks =>
+                {
+                    now
+                }
+                _ => *self.fixed.get_or_insert(now),
+            },
+        }
+    }
+
+    /// Whether a table may have rows that only this transaction sees.
+    pub(super) fn has_written(&self, table: &str) -> bool {
+        self.written.contains("") || self.written.contains(&table.to_ascii_lowercase())
+    }
+}

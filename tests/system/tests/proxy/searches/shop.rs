@@ -1,0 +1,288 @@
+//! A database with two agents, the library and a proxy, through which the same statements run.
+
+use std::{convert::Infallible, sync::Arc};
+
+use accede_link::{
+    context::{TransactionContext, scope},
+    propagate::IncomingXidLayer,
+};
+use accede_proto::Xid;
+use accede_rm_agent::{AtPool, RmAgent, mariadb::AtPool as MariaDbPool, schema};
+use accede_test_servers::{mariadb, node::query, postgres};
+use anyhow::{Context as _, Result};
+use axum::{
+    body::Body,
+    http::{Request, Response},
+};
+use futures_util::TryStreamExt as _;
+use sqlx::{AssertSqlSafe, Either, Executor as _, MySqlPool, PgPool, Row as _};
+use tower::{Layer as _, Service as _};
+
+use crate::fixture::{Processes, Proxy, port_and_database};
+
+/// A statement, and the values of its parameters, which it marks with question marks.
+pub(super) type Step = (String, Vec<i64>);
+
+pub(super) fn step(sql: &str, values: &[i64]) -> Step {
+    (sql.to_owned(), values.to_vec())
+}
+
+/// How an application reaches the database.
+#[derive(Clone, Debug)]
+pub(super) enum Route {
+    Postgres(AtPool),
+    MariaDb(MariaDbPool),
+    /// A proxy, or without an XID also the server itself.
+    PostgresWire(PgPool),
+    MariaDbWire(MySqlPool),
+}
+
+/// How the steps of a request are sent.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Style {
+    pub(super) is_one_transaction: bool,
+    /// The values are part of the text, which goes over the simple protocol.
+    pub(super) is_text: bool,
+}
+
+impl Style {
+    pub(super) const ALL: [Self; 4] = [Self::of(0), Self::of(1), Self::of(2), Self::of(3)];
+
+    const fn of(bits: u8) -> Self {
+        Self {
+            is_one_transaction: bits & 1 == 1,
+            is_text: bits & 2 == 2,
+        }
+    }
+}
+
+/// Chooses each step from the results of the earlier ones. The result of a query is the first column of
+/// its rows, and that of a write is its number of rows.
+pub(super) trait Program: Fn(&[Vec<i64>]) -> Option<Step> + Send + Sync {}
+impl<F: Fn(&[Vec<i64>]) -> Option<Step> + Send + Sync> Program for F {}
+
+/// Runs a program on an executor.
+macro_rules! run {
+    ($executor:expr, $program:expr, $style:expr, $is_postgres:expr) => {{
+        let mut results: Vec<Vec<i64>> = Vec::new();
+        while let Some((mut sql, values)) = $program(&results) {
+            for (number, value) in (1..).zip(&values) {
+                if $style.is_text {
+                    sql = sql.replacen('?', &value.to_string(), 1);
+                } else if $is_postgres {
+                    sql = sql.replacen('?', &format!("${number}"), 1);
+                }
+            }
+            let is_query = sql.starts_with("SELECT");
+            let mut steps = if $style.is_text {
+                $executor.fetch_many(sqlx::raw_sql(AssertSqlSafe(sql)))
+            } else {
+                let query = sqlx::query(AssertSqlSafe(sql));
+                $executor.fetch_many(values.iter().fold(query, |query, value| query.bind(*value)))
+            };
+            let mut result = Vec::new();
+            while let Some(step) = steps.try_next().await? {
+                match step {
+                    Either::Left(done) if !is_query => {
+                        result.push(done.rows_affected().cast_signed())
+                    }
+                    Either::Left(_) => {}
+                    Either::Right(row) => result.push(row.try_get_unchecked(0)?),
+                }
+            }
+            results.push(result);
+        }
+        results
+    }};
+}
+
+macro_rules! in_library {
+    ($pool:expr, $program:expr, $style:expr, $is_postgres:expr) => {{
+        if !$style.is_one_transaction {
+            return Ok(run!($pool, $program, $style, $is_postgres));
+        }
+        let mut transaction = $pool.begin().await?;
+        let results = run!((&mut *transaction), $program, $style, $is_postgres);
+        transaction.commit().await.map(|()| results)
+    }};
+}
+
+macro_rules! on_wire {
+    ($pool:expr, $settings:expr, $program:expr, $style:expr, $is_postgres:expr) => {{
+        let mut connection = $pool.acquire().await?;
+        let begin = $style.is_one_transaction.then(|| "BEGIN".to_owned());
+        let set = $settings
+            .iter()
+            .map(|setting| format!("SET accede.{setting}"));
+        for sql in ["ROLLBACK".to_owned()].into_iter().chain(set).chain(begin) {
+            sqlx::raw_sql(AssertSqlSafe(sql))
+                .execute(&mut *connection)
+                .await?;
+        }
+        let results =
+            async { sqlx::Result::Ok(run!((&mut *connection), $program, $style, $is_postgres)) }
+                .await;
+        let end = if results.is_ok() {
+            "COMMIT"
+        } else {
+            "ROLLBACK"
+        };
+        if $style.is_one_transaction {
+            sqlx::raw_sql(end).execute(&mut *connection).await?;
+        }
+        results
+    }};
+}
+
+impl Route {
+    fn wire(url: &str) -> Result<Self> {
+        Ok(match url.starts_with("postgres") {
+            true => Self::PostgresWire(PgPool::connect_lazy(url)?),
+            false => Self::MariaDbWire(MySqlPool::connect_lazy(url)?),
+        })
+    }
+
+    /// Runs a program under an XID, or in `local`.
+    pub(super) async fn run(
+        &self,
+        xid: Option<Xid>,
+        style: Style,
+        program: impl Program,
+    ) -> sqlx::Result<Vec<Vec<i64>>> {
+        let mark = xid.map_or("local".to_owned(), |xid| xid.to_string());
+        let settings = [format!("xid = '{mark}'")];
+        let work = Box::pin(self.run_marked(&settings, style, program));
+        match xid {
+            Some(xid) => scope(Some(TransactionContext::new(xid)), work).await,
+            None => accede_link::context::local(work).await,
+        }
+    }
+
+    /// Runs a program as the handler of a GET request without an XID.
+    pub(super) async fn run_page(
+        &self,
+        style: Style,
+        program: impl Program,
+    ) -> sqlx::Result<Vec<Vec<i64>>> {
+        let settings = ["xid = 'local'", "reads = 'nowait'"].map(str::to_owned);
+        let handler = tower::service_fn(async |_| {
+            let results = Box::pin(self.run_marked(&settings, style, &program)).await;
+            let mut response = Response::new(Body::empty());
+            response.extensions_mut().insert(Arc::new(results));
+            Ok::<_, Infallible>(response)
+        });
+        let mut service = IncomingXidLayer.layer(handler);
+        let Ok(response) = service.call(Request::new(Body::empty())).await;
+        let results = response
+            .into_parts()
+            .0
+            .extensions
+            .remove()
+            .and_then(Arc::<sqlx::Result<_>>::into_inner);
+        results.expect("the handler has run")
+    }
+
+    async fn run_marked(
+        &self,
+        settings: &[String],
+        style: Style,
+        program: impl Program,
+    ) -> sqlx::Result<Vec<Vec<i64>>> {
+        match self {
+            Self::Postgres(pool) => in_library!(pool, program, style, true),
+            Self::MariaDb(pool) => in_library!(pool, program, style, false),
+            Self::PostgresWire(pool) => on_wire!(pool, settings, program, style, true),
+            Self::MariaDbWire(pool) => on_wire!(pool, settings, program, style, false),
+        }
+    }
+}
+
+/// The program that runs these steps.
+pub(super) fn steps(steps: &[Step]) -> impl Program + use<> {
+    let steps = steps.to_vec();
+    move |results: &[Vec<i64>]| steps.get(results.len()).cloned()
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Server {
+    Postgres,
+    MariaDb,
+}
+
+/// A database without Accede.
+pub(super) struct Database {
+    pub(super) url: String,
+    direct: Route,
+}
+
+impl Database {
+    pub(super) async fn new(server: Server, tables: &str) -> Result<Self> {
+        let url = match server {
+            Server::Postgres => postgres::database().await,
+            Server::MariaDb => mariadb::database().await,
+        };
+        query(&url, tables).await?;
+        Ok(Self {
+            direct: Route::wire(&url)?,
+            url,
+        })
+    }
+
+    pub(super) async fn run(&self, program: impl Program) -> Result<Vec<Vec<i64>>> {
+        Ok(self.direct.run_marked(&[], Style::ALL[0], program).await?)
+    }
+}
+
+pub(super) struct Shop {
+    pub(super) processes: Processes,
+    pub(super) database: Database,
+    /// Through the library, and through the proxy.
+    pub(super) routes: [Route; 2],
+    _agents: (RmAgent, Proxy),
+}
+
+impl std::ops::Deref for Shop {
+    type Target = Processes;
+
+    fn deref(&self) -> &Processes {
+        &self.processes
+    }
+}
+
+impl Shop {
+    pub(super) async fn new(server: Server, tables: &str) -> Result<Self> {
+        let (processes, database) = (
+            Processes::start().await?,
+            Database::new(server, tables).await?,
+        );
+        let (url, name) = (&database.url, port_and_database(&database.url)?.1);
+        schema::create(url).await?;
+        let agent = RmAgent::builder("library").coordinator(processes.coordinator_url.clone());
+        let (library, agent) = match server {
+            Server::Postgres => {
+                schema::capture(url, &[]).await?;
+                let agent = agent
+                    .postgres_pool(&name, AtPool::builder(url))
+                    .start()
+                    .await?;
+                (Route::Postgres(agent.postgres_pool(&name)?), agent)
+            }
+            Server::MariaDb => {
+                let agent = agent
+                    .mariadb_pool(&name, MariaDbPool::builder(url))
+                    .start()
+                    .await?;
+                (Route::MariaDb(agent.mariadb_pool(&name)?), agent)
+            }
+        };
+        let proxy = processes.proxy_to(url, &[]).await?;
+        let (host, _) = url.rsplit_once(':').context("no port")?;
+        let proxied = Route::wire(&format!("{host}:{}/{name}", proxy.port))?;
+        Ok(Self {
+            processes,
+            database,
+            routes: [library, proxied],
+            _agents: (agent, proxy),
+        })
+    }
+}
