@@ -42,6 +42,10 @@ func (s *Session) FindProxy(ctx context.Context, isMySQL bool) error {
 	}
 	state, err := s.conn.Value(ctx, question)
 	s.isDirect = state == ""
+	if isMySQL && !s.isDirect {
+		// MySQL's protocol has no announcements, and the proxy accepts the setting in any case.
+		s.proxyReads = wait
+	}
 	if isMySQL && SQLState(err) != "" {
 		return nil
 	}

@@ -182,6 +182,7 @@ export class MysqlSession extends Session {
       if (!isRejection(error)) throw error;
       this.#guard = new MysqlGuard(this.run, refusal.bind(undefined, UNSUPPORTED));
     }
+    if (!this.#guard) await this.tellReads(statement.reads);
   }
 
   /** Ends a lost transaction in the proxy too. The next command reports a broken connection. */

@@ -32,6 +32,8 @@ final class MySqlSession implements ProxySession {
     /** What lasts as long as the physical connection. */
     private static final class Link {
         volatile String told = NO_XID;
+        /** The value of {@code accede.reads}, which each {@code SET accede.xid} sets to {@code wait}. */
+        volatile String toldReads = "wait";
         boolean isDirect;
         boolean hasOwnDefault;
     }
@@ -98,6 +100,17 @@ final class MySqlSession implements ProxySession {
             }
         }
         link.told = value;
+        link.toldReads = "wait";
+    }
+
+    @Override
+    public void tellReads(boolean wait) throws SQLException {
+        String value = wait ? "wait" : "nowait";
+        if (!link.isDirect && !value.equals(link.toldReads)) {
+            link.toldReads = UNKNOWN;
+            send("SET accede.reads = '" + value + "'");
+            link.toldReads = value;
+        }
     }
 
     @Override

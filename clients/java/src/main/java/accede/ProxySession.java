@@ -62,8 +62,7 @@ interface ProxySession {
     void tell(String value) throws SQLException;
 
     /** Sets {@code accede.reads} until the next XID, if the proxy has {@code --reads wait}. */
-    default void tellReads(boolean wait) throws SQLException {
-    }
+    void tellReads(boolean wait) throws SQLException;
 
     boolean hasBeenTold(String value);
 

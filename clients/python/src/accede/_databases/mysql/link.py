@@ -95,6 +95,10 @@ class MySqlLink(Link):
         """Whether a conflict took earlier writes of a transaction that has not been ended yet."""
         return self._lost is Found.WRITES
 
+    def must_tell_reads(self, reads: str) -> bool:
+        """MySQL's protocol has no announcements, and the proxy accepts the setting in any case."""
+        return not self.is_direct and reads != self._told_reads
+
     def allow_plain_writes(self) -> None:
         # A transaction that has written was allowed to, and cannot change its setting.
         self._is_local = self._is_local or self._found is not Found.WRITES
