@@ -22,9 +22,9 @@ _MAX_FAILURES = 5
 def import_scenarios(mode: str) -> None:
     """Imports all modules in this folder."""
     modules = {file.stem for file in Path(__file__).parent.glob("*.py")}
-    reads = ["reads"] if mode == "held" else []
+    reads = "reads" if mode == "held" else "searches"
     # The table is last, because it ends by killing a coordinator and the proxy.
-    for module in [*reads, *sorted(modules - {"reads", "runner", "table"}), "table"]:
+    for module in [reads, *sorted(modules - {"reads", "runner", "searches", "table"}), "table"]:
         importlib.import_module(module)
 
 
