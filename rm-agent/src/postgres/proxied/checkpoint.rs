@@ -18,7 +18,9 @@ impl Checkpoints {
         let task = tokio::spawn(async move {
             while !pool.is_closed() {
                 sleep(limits::CHECKPOINT_AGAIN).await;
-                let take = sqlx::raw_sql("SELECT accede_take_checkpoint()");
+                // It gives way to a restore, which locks the same tables in another order.
+                let take =
+                    sqlx::raw_sql("SET LOCAL lock_timeout = 10; SELECT accede_take_checkpoint()");
                 if let Err(error) = take.execute(&pool).await {
                     tracing::debug!(%error, "could not take a checkpoint of undo_log");
                 }
