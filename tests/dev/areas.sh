@@ -111,7 +111,8 @@ area_agent() {
 }
 
 proxy_suites() {
-    suite tests/system:proxy --skip={bouncer,copies,held,mysql,rush,standby}::
+    # Many of these wait for a search's patience or a lock timeout.
+    RUST_TEST_THREADS=3 suite tests/system:proxy --skip={bouncer,copies,held,mysql,rush,standby}::
     # The held sessions' tests mostly wait, for timeouts and for processes to restart.
     version=held RUST_TEST_THREADS=4 suite tests/system:proxy held:: --skip held::bank::
     version='held, with kills' RUST_TEST_THREADS=3 suite tests/system:proxy held::bank::

@@ -42,7 +42,8 @@ test("Prisma keeps XIDs apart", async (t) => {
     (email) => add(prisma, email),
     (email) => prisma.customer.create({ data: { email, placed: { create: [{ total: 1 }] } } }),
     (email) => prisma.$executeRaw`INSERT INTO customer (email) VALUES (${email})`,
-    (email) => prisma.$transaction([add(prisma, email), prisma.customer.count()]),
+    (email) =>
+      prisma.$transaction([add(prisma, email), prisma.customer.count({ where: { email } })]),
     (email) => extended.$transaction([add(extended, email)]),
     (email) => prisma.$transaction((local) => local.$transaction((inner) => add(inner, email))),
     async (email) => {

@@ -23,7 +23,8 @@ WORKLOADS = ("get", "post", "post_other_table", "post_other_rows", "post_xid")
 SERVICE = (sys.executable, str(Path(__file__).with_name("service.py")))
 REQUESTS = 12
 QUIET_SECONDS = 0.06
-MYSQL_PING = b"\x01\x00\x00\x00\x0e"
+PINGS = (b"S\x00\x00\x00\x04", b"\x01\x00\x00\x00\x0e")
+"""Those of PostgreSQL and of MySQL."""
 
 Trip = tuple[int, bytearray]
 """The number of a connection, and what its client has sent."""
@@ -144,10 +145,10 @@ class Shop:
         if workload == "post_xid":
             self._relay.wait_until_quiet()
         trips = self._relay.trips[before:]
-        # On MariaDB, the proxy pings a connection of its own when it returns it to the pool. A
-        # timer decides when, so a slow machine would see more of these pings.
+        # The proxy pings a connection of its own when it returns it to the pool. A timer decides
+        # when, so a slow machine would see more of these pings.
         session = statistics.mode(connection for connection, _ in trips)
-        return [trip for trip in trips if trip[0] == session or trip[1] != MYSQL_PING]
+        return [trip for trip in trips if trip[0] == session or trip[1] not in PINGS]
 
     def _tell(self, line: str) -> None:
         assert self._service.stdin

@@ -1,11 +1,6 @@
 //! A fixture with a coordinator, a database with cascades and triggers, and proxies.
 
-use std::{
-    net::SocketAddr,
-    path::PathBuf,
-    process::Command,
-    time::{Duration, Instant},
-};
+use std::{net::SocketAddr, path::PathBuf, process::Command, time::Duration};
 
 use accede_proto::{
     Xid,
@@ -276,9 +271,12 @@ impl Processes {
     /// not wait long.
     pub(crate) async fn until_awaited(&self, writer: Xid) -> Result<()> {
         let mut operator = OperatorClient::connect(self.coordinator_url.clone()).await?;
-        let start = Instant::now();
+        let deadline = accede_tests::clock::now() + SOON;
         loop {
-            ensure!(start.elapsed() < SOON, "no search waits for {writer}");
+            ensure!(
+                accede_tests::clock::now() < deadline,
+                "no search waits for {writer}"
+            );
             let request = GetTransactionRequest {
                 xid: writer.as_u64(),
             };

@@ -5,10 +5,9 @@ mod generated;
 mod ordinary;
 mod shop;
 
-use std::time::Instant;
-
 use accede_proto::v1::Status;
 use accede_rm_agent::limits::SEARCH_PATIENCE;
+use accede_tests::clock;
 use anyhow::{Result, bail, ensure};
 
 use self::{
@@ -240,7 +239,7 @@ async fn check_cases(server: Server, tables: &str, cases: &[Case]) -> Result<()>
                 undecided(&shop, writing, writes).await?,
                 shop.begin().await?,
             );
-            let sent = Instant::now();
+            let sent = clock::now();
             let mut found = Box::pin(searching.run(
                 Some(searcher),
                 style,
@@ -250,7 +249,7 @@ async fn check_cases(server: Server, tables: &str, cases: &[Case]) -> Result<()>
                 awaited = shop.until_awaited(writer) => awaited.map(|()| None)?,
                 found = &mut found => Some(found),
             };
-            let is_slow = || sent.elapsed() >= SEARCH_PATIENCE;
+            let is_slow = || clock::now() - sent >= SEARCH_PATIENCE;
             ensure!(
                 early.is_none() == is_match || is_match && is_slow(),
                 "{context}: {early:?}"
@@ -291,11 +290,11 @@ async fn query_that_shares_its_batch_with_begin_is_repeated_unseen() -> Result<(
         client.ok(&["COMMIT"]).await?;
 
         proxy.client_in(writer).await?.ok(&[TAKE]).await?;
-        let sent = Instant::now();
+        let sent = clock::now();
         client.pipeline(&batch).send().await?;
         f.until_awaited(writer).await?;
         f.roll_back(writer).await?;
-        let is_slow = sent.elapsed() >= SEARCH_PATIENCE;
+        let is_slow = clock::now() - sent >= SEARCH_PATIENCE;
         let answer = client.answer().await?;
         assert!(
             is_slow || (&answer, &client.messages) == (&expected, &messages),

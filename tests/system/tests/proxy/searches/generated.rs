@@ -1,11 +1,11 @@
 //! Runs generated requests under a lock outside the database, which each releases before its decision.
 //! Every result must equal that of a direct connection which runs only the committed requests.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use accede_proto::v1::Status;
 use accede_rm_agent::{is_retryable, limits::SEARCH_PATIENCE};
-use accede_tests::setting;
+use accede_tests::{clock, setting};
 use anyhow::{Result, ensure};
 use futures_util::future::try_join_all;
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
@@ -109,14 +109,14 @@ async fn client(shop: &Shop, lock: &Mutex<u32>, seed: u64, number: i64) -> Resul
         let (route, xid) = (&shop.routes[random.random_range(0..2)], shop.begin().await?);
         let mut turn = lock.lock().await;
         *turn += 1;
-        let (place, began) = (*turn, Instant::now());
+        let (place, began) = (*turn, clock::now());
         let results = route
             .run(Some(xid), request.style, move |results: &[Vec<i64>]| {
                 request.next(results)
             })
             .await;
         // On a busy machine, a search may have given up waiting. Then its request may fail.
-        let was_slow = began.elapsed() >= SEARCH_PATIENCE;
+        let was_slow = clock::now() - began >= SEARCH_PATIENCE;
         drop(turn);
         // This is the time that the request's other services take.
         sleep(Duration::from_millis(random.random_range(0..30))).await;

@@ -136,9 +136,10 @@ macro_rules! on_wire {
 
 impl Route {
     fn wire(url: &str) -> Result<Self> {
-        Ok(match url.starts_with("postgres") {
-            true => Self::PostgresWire(PgPool::connect_lazy(url)?),
-            false => Self::MariaDbWire(MySqlPool::connect_lazy(url)?),
+        Ok(if url.starts_with("postgres") {
+            Self::PostgresWire(PgPool::connect_lazy(url)?)
+        } else {
+            Self::MariaDbWire(MySqlPool::connect_lazy(url)?)
         })
     }
 
