@@ -9,6 +9,9 @@ const DEADLOCK: &str = "retryable deadlock: ";
 pub const NEW_LEADER: &str = "retryable failure: the coordinator has restarted or changed its \
     leader since the begin, so it cannot tell whether a call has already run";
 
+/// The start of the reason with which an agent rolls back a transaction that may build on undone rows.
+pub const UNDONE_ROWS: &str = "retryable failure: a statement has met undecided rows";
+
 /// The reason that an agent reports for a failed branch.
 #[must_use]
 pub fn reason(why: String, is_retryable: bool) -> String {

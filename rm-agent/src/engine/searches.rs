@@ -25,6 +25,7 @@ mod matching;
 mod plan;
 mod probe;
 mod records;
+mod versions;
 mod view;
 mod waiting;
 mod writers;
@@ -48,9 +49,9 @@ pub use self::doubts::Reader;
 pub(crate) use self::{
     catalog::Name,
     inquiry::{Inquiry, Searcher, Verdict},
-    matching::Cell,
     plan::{Plan, Text},
     probe::{Draft, Render},
+    versions::Cell,
     view::View,
 };
 use super::{

@@ -108,6 +108,15 @@ impl Object {
 impl<DB: Dialect> AtPool<DB> {
     /// Reads and caches what a name stands for. If that fails, it may stand for anything.
     pub(super) async fn read_object(&self, (role, name): (Role, Name)) -> Arc<Object> {
+        // Row locks make the readers of these wait, and a conflict there costs only a local transaction.
+        if matches!(&name, Name::Relation(table) if matches!(&*table.name, "accede_inbox" | "accede_answer"))
+        {
+            let object = Arc::<Object>::default();
+            self.searches()
+                .objects
+                .insert((role, name), Arc::clone(&object), clock::now());
+            return object;
+        }
         let sql = DB::search_sql().expect("only called if searches are guarded");
         let (began, query) = (clock::now(), sql.catalog_query(&name, role.as_deref()));
         let fact = |row: &DB::Row| -> Result<[Option<String>; 4], sqlx::Error> {
@@ -117,9 +126,10 @@ impl<DB: Dialect> AtPool<DB> {
         // Otherwise each statement would be delayed while the agent can get no connection.
         let paused_until = &self.searches().catalog_paused_until;
         let is_paused = paused_until.lock().is_some_and(|end| began < end);
-        let rows = match is_paused {
-            true => Err(sqlx::Error::PoolTimedOut),
-            false => self.look_up(Statement::text(query), Author::Agent).await,
+        let rows = if is_paused {
+            Err(sqlx::Error::PoolTimedOut)
+        } else {
+            self.look_up(Statement::text(query), Author::Agent).await
         };
         if clock::now() >= began + limits::SEARCH_LOOKUP {
             *paused_until.lock() = Some(clock::now() + limits::METADATA_RECHECK);

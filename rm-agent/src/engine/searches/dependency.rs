@@ -3,7 +3,7 @@
 //! An empty branch does that: the coordinator waits until the branch is withdrawn, and rolls back if it is
 //! doomed. So the dependency outlasts a change of the leader, and the loss of this process.
 
-use accede_proto::{Xid, retryable, v1::AwaitWriters};
+use accede_proto::{Xid, retryable::UNDONE_ROWS, v1::AwaitWriters};
 
 use super::{AtPool, Dialect};
 use crate::{
@@ -46,7 +46,7 @@ impl<DB: Dialect> AtPool<DB> {
                 pool.searches().dependencies.lock().remove(pair);
             }
             match failure {
-                Some(why) => outcome.doomed(retryable::reason(why, true)),
+                Some(why) => outcome.doomed(why),
                 None => outcome.withdrawn(),
             }
         });
@@ -66,14 +66,14 @@ impl<DB: Dialect> AtPool<DB> {
                 Ok(awaited) => awaited,
                 Err(refused) => {
                     return Some(format!(
-                        "a statement has met undecided rows, and their fate is unknown: {}",
+                        "{UNDONE_ROWS}, and their fate is unknown: {}",
                         refused.message
                     ));
                 }
             };
             if let Some(writer) = awaited.undone.first().or(awaited.rolling_back.first()) {
                 return Some(format!(
-                    "a statement has met rows of transaction {writer:016x}, which has rolled back; run \
+                    "{UNDONE_ROWS} of transaction {writer:016x}, which has rolled back; run \
                      the whole transaction again"
                 ));
             }

@@ -20,7 +20,7 @@ use accede_link::context;
 use accede_proto::Xid;
 use parking_lot::Mutex;
 
-use super::{matching::RowId, records::Record, writers::Candidates};
+use super::{records::Record, versions::RowId, writers::Candidates};
 use crate::{clock, limits};
 
 /// Identifies the work whose writes may build on its reads.

@@ -1,5 +1,7 @@
 //! Takes one statement through its waits, from before its first run until its result stands.
 
+mod ordinary;
+
 use std::{
     collections::BTreeSet,
     sync::Arc,
@@ -12,7 +14,7 @@ use accede_proto::{
 };
 
 use super::{
-    AtPool, Dialect, Plan, Reader, Values, View, doubts::Read, matching::Comparison, view::Window,
+    AtPool, Dialect, Plan, Reader, Values, View, matching::Comparison, view::Window,
     waiting::Waiting, writers::Candidates,
 };
 use crate::{
@@ -91,12 +93,6 @@ struct Matches {
     table: String,
 }
 
-fn writers_of(read: &Read) -> Candidates {
-    read.iter()
-        .map(|(writer, doubt)| (*writer, doubt.records.clone()))
-        .collect()
-}
-
 fn first_rollback(left: &AwaitedWriters) -> Option<Xid> {
     Xid::from_u64(*left.rolling_back.first().or(left.undone.first())?)
 }
@@ -170,9 +166,10 @@ impl<DB: Dialect> Inquiry<DB> {
     /// Notes that the statement's result may still be undone, so that a write in the same transaction which
     /// builds on it fails.
     pub(crate) fn note_undecided(&self, basis: &mut Basis) {
-        let names = match self.plan.searches_everything() {
-            true => Names::everything(),
-            false => Names::of(self.plan.tables.iter().map(|name| name.as_str().into())),
+        let names = if self.plan.searches_everything() {
+            Names::everything()
+        } else {
+            Names::of(self.plan.tables.iter().map(|name| name.as_str().into()))
         };
         // The snapshots that are at hand may be later than the statement's.
         basis.sources.add(Source {
@@ -191,11 +188,6 @@ impl<DB: Dialect> Inquiry<DB> {
         has_tables
             && self.fallback != Fallback::Note
             && self.pool.quiet(&self.plan.tables).is_none()
-    }
-
-    fn has_doubts(&self) -> bool {
-        self.searcher.kind.xid().is_none()
-            && self.pool.searches().doubts.has(self.searcher.reader.owner)
     }
 
     /// Whether [`wait_in_advance`](Self::wait_in_advance) has anything to do.
@@ -258,50 +250,6 @@ impl<DB: Dialect> Inquiry<DB> {
         }
     }
 
-    /// Waits for the writers whose rows the owner has read, as far as this write may build on those.
-    async fn settle_doubts(&mut self, view: &View) -> Result<(), Error> {
-        let (pool, owner) = (self.pool.clone(), self.searcher.reader.owner);
-        let (doubts, limit) = (&pool.searches().doubts, self.searcher.wait_limit);
-        let read = doubts.of(owner);
-        let mut writers = writers_of(&read);
-        let overwritten = self
-            .comparison(view, &writers)
-            .overwritten(&self.plan, &read)
-            .await;
-        writers
-            .retain(|writer, _| overwritten.contains(writer) || read[writer].concerns_all_writes);
-        if writers.is_empty() {
-            return Ok(());
-        }
-        // The writer may be waiting for this work. Row locks still keep it from overwriting an undecided row.
-        let goes_on = self.fallback == Fallback::GoOn;
-        let patience = if goes_on {
-            limit.min(limits::SEARCH_PATIENCE)
-        } else {
-            limit
-        };
-        let (table, mut waiting) = (String::new(), Waiting::new(patience, limit));
-        let matches = Matches { writers, table };
-        let left = waiting
-            .wait((&pool, &self.searcher), self.request(view, &matches, false))
-            .await?;
-        // A write fails only once, because the connection's next may belong to another request.
-        let is_decided = |writer: Xid| !left.undecided.contains(&writer.as_u64());
-        doubts.remove(owner, |writer| {
-            matches.writers.contains_key(&writer) && is_decided(writer)
-        });
-        match (first_rollback(&left), left.undecided.first()) {
-            (Some(undone), _) => Err(Error::StaleRead {
-                undone,
-                is_read_again: false,
-            }),
-            (None, Some(&writer)) if !goes_on => Err(waiting
-                .refusal(writer, "this write follows a query for rows")
-                .into()),
-            (None, _) => Ok(()),
-        }
-    }
-
     /// Immediately precedes each run.
     pub(crate) fn begin_run(&mut self) {
         (self.began, self.runs) = (clock::now(), self.runs + 1);
@@ -335,26 +283,18 @@ impl<DB: Dialect> Inquiry<DB> {
         self.unless_tolerated(verdict, Verdict::Undecided)
     }
 
-    /// Precedes the review of a query, which raises new doubts about the rows that are still undecided.
-    fn note_reread(&self, view: &View) {
-        let (doubts, owner) = (&self.pool.searches().doubts, self.searcher.reader.owner);
-        let writers = writers_of(&doubts.of(owner));
-        let comparison = self.comparison(view, &writers);
-        doubts.note_query(
-            (owner, comparison.identity(&self.plan)),
-            &comparison.named_rows(&self.plan),
-        );
-    }
-
     async fn judge(
         &mut self,
         view: &View,
         window: Window,
         may_repeat: bool,
     ) -> Result<Verdict, Error> {
-        let standing = |inquiry: &Self| match inquiry.waiting.in_cycle.is_empty() {
-            true => Verdict::Decided,
-            false => Verdict::Undecided,
+        let standing = |inquiry: &Self| {
+            if inquiry.waiting.in_cycle.is_empty() {
+                Verdict::Decided
+            } else {
+                Verdict::Undecided
+            }
         };
         let Some(mut matches) = self.matches(view, window).await? else {
             return Ok(standing(self));
@@ -397,19 +337,6 @@ impl<DB: Dialect> Inquiry<DB> {
             }
             (None, Fallback::Depend(_) | Fallback::GoOn) => Ok(Verdict::Undecided),
         }
-    }
-
-    /// Leaves these writers to the owner's next write.
-    fn doubt(&self, view: &View, writers: Candidates) -> Verdict {
-        let query = (
-            self.searcher.reader.owner,
-            self.comparison(view, &writers).identity(&self.plan),
-        );
-        self.pool
-            .searches()
-            .doubts
-            .add(query, writers, self.fallback == Fallback::Doubt);
-        Verdict::Undecided
     }
 
     fn comparison<'a>(&'a self, view: &'a View, candidates: &'a Candidates) -> Comparison<'a, DB> {

@@ -4,14 +4,17 @@
 //! [probe](super::probe). In doubt, a writer matches.
 
 use std::{
-    collections::{BTreeMap, BTreeSet, HashMap},
+    collections::{BTreeMap, BTreeSet},
     hash::{DefaultHasher, Hash as _, Hasher as _},
 };
 
 use accede_proto::Xid;
 
 use super::{
-    AtPool, Author, Dialect, Draft, Plan, Relayed, Values, View, choices::Choices, doubts::Read,
+    AtPool, Author, Dialect, Draft, Plan, Relayed, Values, View,
+    choices::Choices,
+    doubts::Read,
+    versions::{self, RowId, Version, is_of},
     writers::Candidates,
 };
 use crate::{
@@ -20,103 +23,10 @@ use crate::{
             Syntax,
             search::{Condition, Probe, Relation},
         },
-        codec::{UndoColumn, UndoRow, UndoTable},
-        image::{RowImage, Value},
         named::keys::Parameter,
     },
     limits,
 };
-
-/// A value of a row image.
-pub(crate) type Cell<'a> = (&'a UndoColumn, &'a Value);
-
-/// A row as it was before, between or after a writer's branches.
-#[derive(Clone)]
-pub(super) struct Version<'a> {
-    pub(super) writer: Xid,
-    pub(super) schema: &'a str,
-    pub(super) key: Vec<Cell<'a>>,
-    /// By the positions of the table's columns. The stored row has the values that are missing.
-    pub(super) cells: Vec<Option<Cell<'a>>>,
-}
-
-/// A hash of a row's table and key.
-pub(super) type RowId = u64;
-
-impl Version<'_> {
-    fn row(&self, table: &Relation) -> RowId {
-        let mut hasher = DefaultHasher::new();
-        (self.schema, &table.name).hash(&mut hasher);
-        self.key
-            .iter()
-            .for_each(|(_, value)| value.hash(&mut hasher));
-        hasher.finish()
-    }
-}
-
-/// One branch's change of a row, and the position in the table of each of its columns.
-type Change<'a, 'p> = (&'a UndoTable, &'a UndoRow, &'p [Option<usize>]);
-
-fn is_of(undo: &UndoTable, relation: &Relation) -> bool {
-    *undo.name == relation.name && (relation.schema.is_empty() || *undo.schema == relation.schema)
-}
-
-/// Adds the versions of one row, unless its changes leave the columns alone that `depends_on` selects.
-fn add_versions<'a>(
-    writer: Xid,
-    changes: &[Change<'a, '_>],
-    depends_on: &[bool],
-    versions: &mut Vec<Version<'a>>,
-) {
-    let matters = |&(_, row, positions): &Change<'_, '_>| match (&row.before, &row.after) {
-        (Some(before), Some(after)) => (positions
-            .iter()
-            .zip(before.values.iter().zip(&after.values)))
-        .any(|(position, (old, new))| position.is_some_and(|it| depends_on[it]) && old != new),
-        _ => true,
-    };
-    let (first, first_row, _) = changes[0];
-    let Some(image) = first_row
-        .any_image()
-        .filter(|_| changes.iter().any(matters))
-    else {
-        return;
-    };
-    let mut version = Version {
-        writer,
-        schema: &first.schema,
-        key: Vec::from_iter(
-            first
-                .key
-                .iter()
-                .map(|&it| (&first.columns[it], &image.values[it])),
-        ),
-        cells: vec![None; depends_on.len()],
-    };
-    let overwrite =
-        |version: &mut Version<'a>, (undo, _, positions): Change<'a, '_>, image: &'a RowImage| {
-            for (position, cell) in positions.iter().zip(undo.columns.iter().zip(&image.values)) {
-                position
-                    .iter()
-                    .for_each(|&it| version.cells[it] = Some(cell));
-            }
-        };
-    // A branch records only some columns, so the oldest value of each comes from the first that has it.
-    for &change in changes.iter().rev() {
-        change
-            .1
-            .before
-            .iter()
-            .for_each(|image| overwrite(&mut version, change, image));
-    }
-    versions.extend(first_row.before.as_ref().map(|_| version.clone()));
-    for &change in changes {
-        if let Some(image) = &change.1.after {
-            overwrite(&mut version, change, image);
-            versions.push(version.clone());
-        }
-    }
-}
 
 /// One run of a statement.
 pub(super) struct Comparison<'a, DB: Dialect> {
@@ -228,42 +138,18 @@ impl<'a, DB: Dialect> Comparison<'a, DB> {
         }
     }
 
-    /// The versions of a writer's rows in a table, or `None` if they are too many or unknown.
     fn versions(
         &self,
         writer: Xid,
         relation: &Relation,
         depends_on: &[bool],
     ) -> Option<Vec<Version<'a>>> {
-        let mut tables = Vec::new();
-        for record in &self.candidates[&writer] {
-            tables.extend(record.tables()?.iter().filter(|undo| is_of(undo, relation)));
-        }
-        if tables.iter().map(|undo| undo.rows.len()).sum::<usize>() > limits::MAX_COMPARED_ROWS {
-            return None;
-        }
-        let position = |column: &UndoColumn| relation.column(&column.name, Self::SYNTAX);
-        let positions = Vec::from_iter(
-            tables
-                .iter()
-                .map(|undo| Vec::from_iter(undo.columns.iter().map(position))),
-        );
-        let mut rows: HashMap<_, Vec<Change<'a, '_>>> = HashMap::new();
-        for (&undo, positions) in tables.iter().zip(&positions) {
-            for (row, image) in undo
-                .rows
-                .iter()
-                .filter_map(|row| Some((row, row.any_image()?)))
-            {
-                let changes = rows.entry((&undo.schema, undo.key_of(image))).or_default();
-                changes.push((undo, row, positions));
-            }
-        }
-        let mut versions = Vec::new();
-        for changes in rows.values() {
-            add_versions(writer, changes, depends_on, &mut versions);
-        }
-        Some(versions)
+        versions::of(
+            (writer, &self.candidates[&writer]),
+            Self::SYNTAX,
+            relation,
+            depends_on,
+        )
     }
 
     /// Which columns of a table the writers have only added to. Others may have done so since, so the stored
@@ -368,24 +254,22 @@ impl<'a, DB: Dialect> Comparison<'a, DB> {
         mut versions: Vec<Version<'a>>,
         matching: &mut BTreeSet<Xid>,
     ) {
-        let joined =
-            loop {
-                let all = Vec::from_iter(
-                    (1..probe.tables.len()).map(|it| (it, self.joined_versions(&probe, it))),
-                );
-                let mut undecided = all
-                    .iter()
-                    .filter(|it| it.1.as_ref().is_none_or(|it| !it.is_empty()));
-                let too_large = all.iter().find(|it| it.1.is_none());
-                match too_large.or_else(|| undecided.nth(limits::MAX_UNDECIDED_JOINS)) {
-                    Some(&(unusable, _)) => probe = probe.without(|table, _| table == unusable),
-                    None => {
-                        break Vec::from_iter(all.into_iter().filter_map(|(table, it)| {
-                            Some((table, it.filter(|it| !it.is_empty())?))
-                        }));
-                    }
+        let mut joined = Vec::new();
+        let mut table = 1;
+        while table < probe.tables.len() {
+            match self.joined_versions(&probe, table) {
+                Some(own) if own.is_empty() => table += 1,
+                Some(own) if joined.len() < limits::MAX_UNDECIDED_JOINS => {
+                    joined.push((table, own));
+                    table += 1;
                 }
-            };
+                // Leaving this table out renumbers the others.
+                _ => {
+                    probe = probe.without(|other, _| other == table);
+                    (joined, table) = (Vec::new(), 1);
+                }
+            }
+        }
         // A joined row may be a stored one or another version. A union of both would keep MariaDB from
         // using an index, so each combination gets a query.
         for combination in 0..1_usize << joined.len() {

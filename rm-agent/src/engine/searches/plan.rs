@@ -141,6 +141,7 @@ struct Draft {
     objects: Objects,
     /// When the oldest of them was read.
     read: Instant,
+    is_cacheable: bool,
 }
 
 impl<DB: Dialect> AtPool<DB> {
@@ -168,19 +169,10 @@ impl<DB: Dialect> AtPool<DB> {
                 return self.finish_search_plan(text, draft, reach);
             }
             for name in reach.missing {
-                let object = Box::pin(self.read_object((draft.role.clone(), name.clone()))).await;
+                let key = (draft.role.clone(), name.clone());
+                let object = Box::pin(self.read_object(key.clone())).await;
                 // A failed lookup is not cached, and neither must its plan be.
-                if self
-                    .searches()
-                    .objects
-                    .peek(&(draft.role.clone(), name.clone()))
-                    .is_none()
-                {
-                    draft.read = draft
-                        .read
-                        .checked_sub(limits::METADATA_RECHECK)
-                        .unwrap_or(draft.read);
-                }
+                draft.is_cacheable &= self.searches().objects.peek(&key).is_some();
                 draft.objects.insert(name, object);
             }
         }
@@ -267,7 +259,7 @@ impl<DB: Dialect> AtPool<DB> {
             Vec::from_iter(tables)
         };
         let plan = Arc::new(plan);
-        if let Some(key) = cache_key(text) {
+        if let Some(key) = cache_key(text).filter(|_| draft.is_cacheable) {
             self.searches()
                 .plans
                 .insert(key, Arc::clone(&plan), draft.read);
@@ -288,5 +280,6 @@ fn draft<DB: Dialect>(text: Text<'_>) -> Draft {
         role: text.role.cloned(),
         objects: Objects::new(),
         read: clock::now(),
+        is_cacheable: true,
     }
 }

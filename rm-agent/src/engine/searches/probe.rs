@@ -9,7 +9,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Cell, matching::Version};
+use super::{Cell, versions::Version};
 use crate::at::access::{
     Syntax,
     search::{Column, Condition, Piece, Probe, Relation, Sort},
@@ -183,9 +183,12 @@ impl Source<'_> {
             &Vec::from_iter(["writer".to_owned()].into_iter().chain(names)),
             &rows,
         );
-        let column = |position: &usize| match recorded.contains(position) {
-            true => format!(", v.c{position}"),
-            false => format!(", {}", self.stored_column::<R>(*position)),
+        let column = |position: &usize| {
+            if recorded.contains(position) {
+                format!(", v.c{position}")
+            } else {
+                format!(", {}", self.stored_column::<R>(*position))
+            }
         };
         let mut sql = format!(
             "SELECT v.writer{} FROM {rows}",

@@ -107,15 +107,16 @@ impl Waiting {
 
     /// The error of an ordinary write whose wait has ended before the decision. `what` names its subject.
     pub(super) fn refusal(&mut self, writer: u64, what: &str) -> Refused {
-        let (code, why) = match self.next_limit().is_zero() {
-            true => (
+        let (code, why) = if self.next_limit().is_zero() {
+            (
                 RefusalCode::LockWaitTimedOut,
                 "has not ended within the lock timeout",
-            ),
-            false => (
+            )
+        } else {
+            (
                 RefusalCode::HolderBlocked,
                 "may be waiting for this local transaction's locks",
-            ),
+            )
         };
         let message = format!(
             "{what} that global transaction {writer:016x} may still undo, and that {why}; run \

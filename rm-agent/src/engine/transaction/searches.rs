@@ -9,7 +9,7 @@ use crate::{
     context::Kind,
     engine::{
         dialect::{Dialect, Step, Steps},
-        pool::AtPool,
+        pool::{AtPool, connection::PooledConnection},
         reads::Basis,
         searches::{Inquiry, Plan, Reader, Searcher, Text, Values, Verdict},
     },
@@ -50,7 +50,7 @@ impl<DB: Dialect> AtPool<DB> {
             }
             let mut connection = self.acquire_direct().await?;
             let review = inquiry.map(|inquiry| Review { inquiry, basis, keeps_snapshot: false });
-            let mut steps = reviewed(&mut *connection, statement, review);
+            let mut steps = reviewed(&mut *connection, DB::fetch_many, statement, review);
             while let Some(step) = steps.try_next().await? {
                 r#yield!(step);
             }
@@ -92,17 +92,18 @@ impl<DB: Dialect> Review<'_, DB> {
 }
 
 /// Runs a statement until its result stands, and streams that.
-fn reviewed<'c, DB: Dialect>(
-    connection: &'c mut DB::Connection,
+fn reviewed<'c, DB: Dialect, C: Send>(
+    connection: &'c mut C,
+    fetch: fn(&mut C, Statement<DB>) -> Steps<'_, DB>,
     statement: Statement<DB>,
     review: Option<Review<'c, DB>>,
 ) -> Steps<'c, DB> {
     let Some(mut review) = review else {
-        return DB::fetch_many(connection, statement);
+        return fetch(connection, statement);
     };
     Box::pin(sqlx_core::try_stream! {
         loop {
-            let mut steps = DB::fetch_many(connection, statement.clone());
+            let mut steps = fetch(connection, statement.clone());
             let Some(mut next) = review.first_step(&mut steps).await? else {
                 continue;
             };
@@ -191,7 +192,12 @@ impl<DB: Dialect> AtConnection<DB> {
                 keeps_snapshot: false,
             })
         });
-        Ok(reviewed(pooled.get(), statement, review))
+        Ok(reviewed(
+            pooled,
+            PooledConnection::fetch_many,
+            statement,
+            review,
+        ))
     }
 
     /// Sends a statement of an open transaction as it is, and streams its rows.
@@ -215,7 +221,7 @@ impl<DB: Dialect> AtConnection<DB> {
                 keeps_snapshot,
             })
         });
-        let steps = reviewed(pooled.get(), statement, review);
+        let steps = reviewed(pooled, PooledConnection::fetch_many, statement, review);
         let steps: Steps<'_, DB> = if is_ordinary {
             steps
         } else {

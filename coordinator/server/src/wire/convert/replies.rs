@@ -67,7 +67,9 @@ pub(crate) fn reason(reason: &RollBackReason) -> v1::RollBackReason {
         }
         RollBackReason::LocalCommitUnknown(branch, said) => (
             // The state machine has one command for both.
-            if said.starts_with(accede_proto::LOST_WRITES) {
+            if said.starts_with(accede_proto::LOST_WRITES)
+                || said.starts_with(accede_proto::retryable::UNDONE_ROWS)
+            {
                 Code::BranchFailed
             } else {
                 Code::LocalCommitUnknown

@@ -188,8 +188,7 @@ impl Resolver<'_> {
         } else if !text.is_symbol(start, '=') {
             None
         } else if text.is(start + 1, &["any"]) && is_list(start + 2) {
-            Some(vec![Term::Unknown])
-                .filter(|_| text.tokens[start + 3].kind == TokenKind::Parameter)
+            (text.tokens[start + 3].kind == TokenKind::Parameter).then(|| vec![Term::Unknown])
         } else {
             Some(vec![self.term(start + 1..span.end)?])
         }
