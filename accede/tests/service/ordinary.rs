@@ -96,8 +96,9 @@ async fn errors_have_the_forms_that_sqlx_gives_them() -> Result<()> {
     global.rollback("declined").await?;
     let is_undone = async || rooms(&pool).await.ok()?.is_empty().then_some(());
     eventually("the booking is undone", SOON, is_undone).await?;
-    book_in(&mut tx, "sea").await?;
-    let conflict = tx.commit().await.expect_err("it has seen the booking");
+    let conflict = book_in(&mut tx, "sea").await;
+    let conflict = conflict.expect_err("it has seen the booking");
+    tx.rollback().await?;
     let code = conflict.as_database_error().and_then(|error| error.code());
     assert_eq!(code.as_deref(), Some("40001"), "{conflict}");
     assert!(accede::Error::from(conflict).is_conflict());

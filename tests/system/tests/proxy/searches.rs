@@ -149,7 +149,7 @@ const CASES: &[Case] = &[
     ),
     (
         &[SPEND],
-        "INSERT INTO ledger SELECT id, balance FROM customer WHERE balance > ? AND id = 1",
+        "INSERT INTO ledger VALUES (1, (SELECT balance FROM customer WHERE balance > ? AND id = 1))",
         &[80],
         true,
     ),

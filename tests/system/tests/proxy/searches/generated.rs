@@ -74,7 +74,7 @@ impl Request {
             (5 | 6, 1) => note(results[0].iter().sum()),
             (6, 0) => step("SELECT total FROM open_orders ORDER BY id", &[]),
             (7, 0) => step(
-                "INSERT INTO ledger SELECT ?, balance FROM customer WHERE id = ?",
+                "INSERT INTO ledger VALUES (?, (SELECT balance FROM customer WHERE id = ?))",
                 &[id, customer],
             ),
             (8, 0) => step(
