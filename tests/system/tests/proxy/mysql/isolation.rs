@@ -237,7 +237,7 @@ async fn flags_allow_triggers_merge_columns_and_escrow() -> Result<()> {
 #[tokio::test]
 async fn write_is_refused_only_if_an_earlier_read_could_have_seen_the_undone_transaction()
 -> Result<()> {
-    let f = Fixture::new(&[]).await?;
+    let f = Fixture::new(NOWAIT).await?;
     let view = "CREATE VIEW counts AS SELECT count FROM stock";
     f.direct().await?.run(view).await?;
     for (table, is_refused) in [
