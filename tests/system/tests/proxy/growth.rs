@@ -106,7 +106,7 @@ async fn ordinary_bulk_write_waits_only_for_what_it_may_have_met() -> Result<()>
     let mut direct = f.client().await?;
     direct.ok(&[big]).await?;
     schema::capture(&f.url, &[]).await?;
-    let proxy = f.proxy(&["--lock-wait", "2s"]).await?;
+    let proxy = f.proxy(&["--lock-wait", "2s", "--reads", "nowait"]).await?;
     let (mut bulk, xid) = (proxy.marked_client().await?, f.begin().await?);
     let mut branch = proxy.client_in(xid).await?;
     branch.ok(&[TAKE]).await?;

@@ -161,7 +161,10 @@ async fn write_waits_for_any_branch_whose_undo_it_could_obstruct() -> Result<()>
         let holder = f.begin().await?;
         f.client_in(holder).await?.run(undecided).await?;
         client.start(ordinary).await?;
-        f.until_lock_wait().await.context(ordinary)?;
+        tokio::select! {
+            waits = f.until_lock_wait() => waits.context(ordinary)?,
+            waits = f.until_awaited(holder) => waits.context(ordinary)?,
+        }
         f.roll_back(holder).await.context(ordinary)?;
         let error = client.finish().await?.error;
         // The restored rows may make it violate a constraint.
