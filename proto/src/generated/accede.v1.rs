@@ -5585,6 +5585,22 @@ pub struct AwaitWriters {
     /// The searcher holds locks in its database, so the wait ends if a writer is blocked there.
     #[prost(bool, tag = "7")]
     pub holds_local_locks: bool,
+    /// Present if the statement runs after the wait, or can run again. It then keeps its distance from the
+    /// other searches that wait for these writers, and also waits for those of them that write the table.
+    #[prost(message, optional, tag = "8")]
+    pub place: ::core::option::Option<await_writers::Place>,
+}
+/// Nested message and enum types in `AwaitWriters`.
+pub mod await_writers {
+    #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct Place {
+        /// How long ago the statement arrived.
+        #[prost(uint32, tag = "1")]
+        pub age_ms: u32,
+        /// It goes on even if writers are still undecided at the limit.
+        #[prost(bool, tag = "2")]
+        pub is_last_wait: bool,
+    }
 }
 /// The response to `AwaitWriters`. The writers that are in no list have committed.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -5602,6 +5618,12 @@ pub struct AwaitedWriters {
     /// The wait has ended because the searcher's own transaction is decided.
     #[prost(bool, tag = "5")]
     pub is_searcher_decided: bool,
+    /// A search that was ahead of this one has written the table since, so an earlier result is out of date.
+    #[prost(bool, tag = "6")]
+    pub is_overtaken: bool,
+    /// A search outside any global transaction was ahead, and may have done so.
+    #[prost(bool, tag = "7")]
+    pub follows_ordinary_work: bool,
 }
 /// Reports the 3PC promises in the agent's database that have waited past their timeout, as of its
 /// last check. Used for metrics, and gets no response. Not resent while there are none.

@@ -5,7 +5,7 @@
 //!
 //! | Such a transaction | What happens |
 //! |---|---|
-//! | commits | the result stands |
+//! | commits | the result stands, unless another search that has waited for it has written the table since |
 //! | rolls back | a query runs again unseen; any other statement fails retryably |
 //! | waits for the searcher | the result stands unprotected, because either would wait forever |
 //! | takes too long | the result stands, and the searcher's global commit [waits](dependency) instead |

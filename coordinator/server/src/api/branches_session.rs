@@ -269,6 +269,7 @@ impl Reader {
                 let done = convert::done(wire)?;
                 self.caller
                     .serves_branch(&context.state, done.xid, done.branch)?;
+                (context.lock_waits).note_done(&context.state.read(), (done.xid, done.branch));
                 let ask = BranchAsk::Note(done.xid);
                 job(Command::BranchDone(done), ask)
             }

@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use accede_core::{Resource, State, Xid};
+use accede_core::{Resource, State, Timestamp, Xid};
 use accede_proto::v1::{AskWriters, AwaitWriters, AwaitedWriters, branch_event::Body};
 use tokio::{sync::Notify, time::timeout};
 
@@ -10,9 +10,9 @@ use crate::{
     clock,
     context::ServerContext,
     dispatch::sessions::BranchSession,
-    limits::{ASK_ENDED, TURN_REVIEW, WRITERS_LISTED},
+    limits::{ASK_ENDED, SEARCH_LATENESS, WRITERS_LISTED},
     pipeline::queue::Job,
-    waits::Search,
+    waits::{Place, Search, Stage},
     wire::{
         convert::{self, Checked},
         refusal,
@@ -60,17 +60,31 @@ impl Call {
     pub(super) fn wait(self, request: AwaitWriters) -> Checked<()> {
         convert::at_most("the list of writers", request.writers.len(), WRITERS_LISTED)?;
         let writers = request.writers.iter().map(|bits| convert::xid(*bits));
+        let writers = writers.collect::<Checked<Vec<Xid>>>()?;
+        let table = match request.table {
+            all if all.is_empty() => all,
+            name => convert::name("table", name)?,
+        };
         let (waits, wake) = (&self.context.lock_waits, Arc::new(Notify::new()));
+        let since = self.context.clock.at();
+        let place = request.place.map(|place| {
+            let arrived = Timestamp(since.0.saturating_sub(place.age_ms.into()));
+            Place::new(
+                (&self.resource, &table),
+                arrived,
+                &writers,
+                place.is_last_wait,
+            )
+        });
         let search = Search {
             resource: Arc::clone(&self.resource),
-            table: match request.table {
-                all if all.is_empty() => all,
-                name => convert::name("table", name)?,
-            },
-            writers: writers.collect::<Checked<Vec<Xid>>>()?,
+            table,
+            writers,
             until_undone: request.until_undone,
             holds_local_locks: request.holds_local_locks,
-            since: self.context.clock.at(),
+            since,
+            place,
+            is_ready: false,
             wake: Arc::clone(&wake),
             outcome: AwaitedWriters::default(),
         };
@@ -81,19 +95,29 @@ impl Call {
             let (context, session) = (&self.context, &self.session);
             loop {
                 let left = until.saturating_duration_since(clock::now());
-                let is_overdue = left.is_zero() || session.output.is_closed();
+                let stage = if clock::now() >= until + SEARCH_LATENESS || session.output.is_closed()
+                {
+                    Stage::Over
+                } else if left.is_zero() {
+                    Stage::Overdue
+                } else {
+                    Stage::InTime
+                };
                 let outcome = {
                     let (state, now) = (context.state.read(), context.clock.at());
                     let was_undone = |xid| context.written_tables.was_undone(xid);
-                    (context.lock_waits).review_search((&state, now), id, was_undone, is_overdue)
+                    (context.lock_waits).review_search((&state, now), id, was_undone, stage)
                 };
-                match outcome {
-                    Some(outcome) => return session.push(self.tag, Body::AwaitedWriters(outcome)),
+                let pause = match (outcome, stage) {
+                    (Ok(outcome), _) => {
+                        return session.push(self.tag, Body::AwaitedWriters(outcome));
+                    }
                     // The leadership has ended, and the session with it.
-                    None if is_overdue => return,
-                    // Nothing announces a cycle, or an undo that ends before its transaction.
-                    None => drop(timeout(left.min(TURN_REVIEW), wake.notified()).await),
-                }
+                    (Err(_), Stage::Over) => return,
+                    (Err(pause), Stage::Overdue) => pause,
+                    (Err(pause), Stage::InTime) => pause.min(left),
+                };
+                drop(timeout(pause, wake.notified()).await);
             }
         });
         Ok(())

@@ -13,11 +13,11 @@ mod searches;
 mod tests;
 mod turns;
 
-use std::{cmp::Reverse, collections::HashMap, sync::Arc};
+use std::{cmp::Reverse, collections::HashMap, sync::Arc, time::Duration};
 
 use accede_core::{
-    Blocked, Command, LockKey, ProcessId, Resource, RollBackReason, State, Timestamp, Transaction,
-    Xid, turn_queues,
+    Blocked, BranchId, Command, LockKey, ProcessId, Resource, RollBackReason, State, Timestamp,
+    Transaction, Xid, turn_queues,
 };
 use accede_proto::{
     retryable,
@@ -28,7 +28,7 @@ use accede_proto::{
 };
 use parking_lot::Mutex;
 
-pub(crate) use self::searches::{Search, SearchId};
+pub(crate) use self::searches::{Place, Search, SearchId, Stage};
 use self::{
     graph::Graph,
     pools::Pools,
@@ -295,15 +295,25 @@ impl LockWaits {
         self.table.lock().searches.begin(id, search);
     }
 
-    /// Ends a search's wait and returns its outcome, if it `is_overdue` or need not go on. A wait that a
-    /// leadership change has ended has none.
+    /// Follows the report of a branch's local commit.
+    pub(crate) fn note_done(&self, state: &State, (xid, branch): (Xid, BranchId)) {
+        let searches = &mut self.table.lock().searches;
+        if searches.has_head_start(xid)
+            && let Some(branch) = state.transaction(xid).and_then(|it| it.branch(branch))
+        {
+            searches.note_written(xid, &Vec::from_iter(branch.tables()));
+        }
+    }
+
+    /// Ends a search's wait and returns its outcome, or else returns when to review it again. A wait that a
+    /// leadership change has ended never has an outcome.
     pub(crate) fn review_search(
         &self,
         (state, now): (&State, Timestamp),
         id: SearchId,
         was_undone: impl Fn(Xid) -> bool,
-        is_overdue: bool,
-    ) -> Option<AwaitedWriters> {
+        stage: Stage,
+    ) -> Result<AwaitedWriters, Duration> {
         let Table {
             reports,
             turns,
@@ -315,7 +325,7 @@ impl LockWaits {
             id,
             (&View { state, databases }, turns),
             was_undone,
-            is_overdue,
+            (stage, now),
         )
     }
 }

@@ -3,9 +3,12 @@
 //!
 //! A search never ends a deadlock by failing: it stops waiting for the writers that wait for it.
 
+mod spacing;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
+    time::Duration,
 };
 
 use accede_core::{
@@ -17,7 +20,9 @@ use accede_proto::{
 };
 use tokio::sync::Notify;
 
+pub(crate) use self::spacing::Place;
 use super::turns::{Turns, View};
+use crate::limits::TURN_REVIEW;
 
 /// The searcher's XID or 0, and a number that is unique in this process.
 pub(crate) type SearchId = (u64, u64);
@@ -30,14 +35,27 @@ pub(crate) struct Search {
     pub(crate) until_undone: bool,
     pub(crate) holds_local_locks: bool,
     pub(crate) since: Timestamp,
+    pub(crate) place: Option<Place>,
+    /// It waits only for the searches ahead of it.
+    pub(crate) is_ready: bool,
     /// Asks for a [review](Searches::review).
     pub(crate) wake: Arc<Notify>,
     pub(crate) outcome: AwaitedWriters,
 }
 
+/// How far a search's wait has got.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Stage {
+    InTime,
+    /// Only the searches ahead of it may still delay it.
+    Overdue,
+    Over,
+}
+
 #[derive(Default)]
 pub(super) struct Searches {
     waiting: BTreeMap<SearchId, Search>,
+    departed: BTreeMap<SearchId, spacing::Departure>,
     /// The searches whose locks may be in the way of a writer.
     obstructing: BTreeSet<SearchId>,
 }
@@ -68,11 +86,15 @@ fn progress(transaction: &Transaction, resource: &Resource) -> Progress {
 
 impl Searches {
     pub(super) fn begin(&mut self, id: SearchId, search: Search) {
+        if let (Some(searcher), Some(_)) = (Xid::new(id.0), &search.place) {
+            self.end_head_starts(searcher, |_| true);
+        }
         self.waiting.insert(id, search);
     }
 
     /// Follows a writer's decision, or the end of its rollback.
-    pub(super) fn wake(&self, writer: Xid) {
+    pub(super) fn wake(&mut self, writer: Xid) {
+        self.end_head_starts(writer, |_| true);
         let is_concerned = |(id, search): &(&SearchId, &Search)| {
             id.0 == writer.get() || search.writers.contains(&writer)
         };
@@ -90,26 +112,27 @@ impl Searches {
         }
     }
 
-    /// Ends a wait and returns its outcome, if it `is_overdue` or has nothing more to wait for. `was_undone`
-    /// tells of the transactions that the state has forgotten.
+    /// Ends a wait and returns its outcome, or else returns when to review it again. `was_undone` tells of
+    /// the transactions that the state has forgotten.
     pub(super) fn review(
         &mut self,
         id: SearchId,
         (view, turns): (&View<'_>, &Turns),
         was_undone: impl Fn(Xid) -> bool,
-        is_overdue: bool,
-    ) -> Option<AwaitedWriters> {
-        let mut search = self.waiting.remove(&id)?;
+        (stage, now): (Stage, Timestamp),
+    ) -> Result<AwaitedWriters, Duration> {
+        let mut search = self.waiting.remove(&id).ok_or(TURN_REVIEW)?;
+        let progress_of = |writer, resource: &Resource| match view.state.transaction(writer) {
+            Some(transaction) => progress(transaction, resource),
+            None if was_undone(writer) => Progress::Undone,
+            None => Progress::Committed,
+        };
         let searcher = Xid::new(id.0);
         let (mut must_end, mut explored) = (self.obstructing.remove(&id), BTreeSet::new());
         let outcome = &mut search.outcome;
         (outcome.undecided, outcome.rolling_back) = (Vec::new(), Vec::new());
         search.writers.retain(|&writer| {
-            let progress = match view.state.transaction(writer) {
-                Some(transaction) => progress(transaction, &search.resource),
-                None if was_undone(writer) => Progress::Undone,
-                None => Progress::Committed,
-            };
+            let progress = progress_of(writer, &search.resource);
             let mut is_in_cycle =
                 |searcher| self.reaches(writer, searcher, (view, turns), &mut explored);
             let (list, goes_on) = match progress {
@@ -127,11 +150,31 @@ impl Searches {
             goes_on
         });
         outcome.is_searcher_decided = searcher.is_some_and(|xid| view.is_decided(xid));
-        if must_end || is_overdue || outcome.is_searcher_decided || search.writers.is_empty() {
-            return Some(search.outcome);
+        must_end |= outcome.is_searcher_decided || stage == Stage::Over;
+        let is_overdue = stage != Stage::InTime;
+        let goes_on =
+            |place: &&Place| search.writers.is_empty() || is_overdue && place.is_last_wait;
+        let place = search.place.as_ref().filter(goes_on);
+        let has_ended = |writer| {
+            let progress = progress_of(writer, &search.resource);
+            matches!(progress, Progress::Committed | Progress::Undone)
+        };
+        let delay = match place {
+            _ if must_end => Duration::ZERO,
+            Some(place) => Duration::from_millis(self.delay((id, &search, place), has_ended, now)),
+            None if is_overdue || search.writers.is_empty() => Duration::ZERO,
+            // Nothing announces a cycle, or an undo that ends before its transaction.
+            None => TURN_REVIEW,
+        };
+        if delay.is_zero() {
+            if let Some(place) = place {
+                self.depart(id, place.clone(), now);
+            }
+            return Ok(search.outcome);
         }
+        search.is_ready = place.is_some();
         self.waiting.insert(id, search);
-        None
+        Err(delay.min(TURN_REVIEW))
     }
 
     /// Whether `writer` waits for `searcher`, directly or not. `explored` has those known not to.

@@ -48,7 +48,7 @@ pub(crate) enum Verdict {
     Decided,
     /// The application gets it, although a rollback can still change it.
     Undecided,
-    /// A rollback has changed it, so the statement must run again.
+    /// A rollback or the search ahead of it has changed it, so the statement must run again.
     Repeat,
 }
 
@@ -209,11 +209,17 @@ impl<DB: Dialect> Inquiry<DB> {
         if self.plan.writes() && !self.plan.is_query() && self.has_doubts() {
             Box::pin(self.settle_doubts(view)).await?;
         }
-        if may_repeat && self.plan.is_repeatable || !self.may_wait() {
+        if may_repeat && self.plan.is_repeatable || !self.may_wait() || self.is_bound(view) {
             return Ok(());
         }
         let waited = Box::pin(self.wait_for_current(view)).await;
         self.unless_tolerated(waited, ())
+    }
+
+    /// Whether it is a query under an XID whose snapshot is already fixed. A wait could not change its result,
+    /// and would only let that grow stale, so the global commit waits instead.
+    fn is_bound(&self, view: &View) -> bool {
+        matches!(self.fallback, Fallback::Depend(_)) && self.plan.is_query() && view.is_fixed()
     }
 
     async fn wait_for_current(&mut self, view: &View) -> Result<(), Error> {
@@ -279,6 +285,9 @@ impl<DB: Dialect> Inquiry<DB> {
             && !keeps_snapshot
             && self.plan.is_repeatable
             && self.runs < limits::SEARCH_ATTEMPTS;
+        if keeps_snapshot && matches!(self.fallback, Fallback::Depend(_)) && self.plan.is_query() {
+            self.waiting.end_patience();
+        }
         let verdict = Box::pin(self.judge(view, window, may_repeat)).await;
         self.unless_tolerated(verdict, Verdict::Undecided)
     }
@@ -316,7 +325,10 @@ impl<DB: Dialect> Inquiry<DB> {
         matches
             .writers
             .retain(|writer, _| open.contains(&writer.as_u64()));
+        // Nobody knows whether ordinary work has written, and a series of reports must not repeat forever.
+        let is_outdated = left.is_overtaken || left.follows_ordinary_work && self.runs == 1;
         match (first_rollback(&left), self.fallback) {
+            _ if is_outdated => Ok(Verdict::Repeat),
             _ if open.is_empty() => Ok(standing(self)),
             (Some(_), _) if may_repeat && left.rolling_back.is_empty() => Ok(Verdict::Repeat),
             (_, Fallback::Doubt | Fallback::Note) => Ok(self.doubt(view, matches.writers)),
@@ -380,6 +392,7 @@ impl<DB: Dialect> Inquiry<DB> {
             wait_limit_ms: 0,
             until_undone,
             holds_local_locks: view.holds_locks,
+            place: None,
         }
     }
 

@@ -83,6 +83,11 @@ impl View {
         }
     }
 
+    /// Whether the transaction keeps a snapshot that it has already taken.
+    pub(super) fn is_fixed(&self) -> bool {
+        self.fixed.is_some()
+    }
+
     /// Whether a table may have rows that only this transaction sees.
     pub(super) fn has_written(&self, table: &str) -> bool {
         self.written.contains("") || self.written.contains(&table.to_ascii_lowercase())

@@ -7,7 +7,7 @@ use std::{
 
 use accede_proto::{
     Xid,
-    v1::{AwaitWriters, AwaitedWriters},
+    v1::{AwaitWriters, AwaitedWriters, await_writers::Place},
 };
 
 use super::{AtPool, Dialect, Searcher};
@@ -23,7 +23,8 @@ pub(super) struct Waiting {
     patience: Duration,
     /// How long to wait for a coordinator that has been lost.
     outage_limit: Duration,
-    deadline: Option<Instant>,
+    /// When the first of them began.
+    began: Option<Instant>,
     /// The writers that wait for this transaction.
     pub(super) in_cycle: BTreeSet<Xid>,
 }
@@ -33,22 +34,28 @@ impl Waiting {
         Self {
             patience,
             outage_limit,
-            deadline: None,
+            began: None,
             in_cycle: BTreeSet::new(),
         }
     }
 
-    /// The limit of the next wait. The transaction's own locks may be in the way of an undo, so none is long.
-    fn next_limit(&mut self) -> Duration {
-        let deadline = *self
-            .deadline
-            .get_or_insert_with(|| clock::now() + self.patience);
-        deadline
-            .saturating_duration_since(clock::now())
-            .min(limits::SEARCH_PATIENCE)
+    fn elapsed(&mut self) -> Duration {
+        clock::now() - *self.began.get_or_insert_with(clock::now)
     }
 
-    /// Waits while the patience lasts, and returns the writers that have not committed.
+    /// The limit of the next wait. The transaction's own locks may be in the way of an undo, so none is long.
+    fn next_limit(&mut self) -> Duration {
+        let left = self.patience.saturating_sub(self.elapsed());
+        left.min(limits::SEARCH_PATIENCE)
+    }
+
+    /// From now on, it only asks how far the writers have got.
+    pub(super) fn end_patience(&mut self) {
+        self.patience = Duration::ZERO;
+    }
+
+    /// Waits while the patience lasts, and returns the writers that have not committed. A statement that
+    /// runs afterward, or can run again, waits `until_undone`.
     pub(super) async fn wait<DB: Dialect>(
         &mut self,
         (pool, searcher): (&AtPool<DB>, &Searcher),
@@ -91,8 +98,14 @@ impl Waiting {
         limit: Duration,
         all: &mut AwaitedWriters,
     ) -> Result<Vec<u64>, Refused> {
+        let millis = |time: Duration| u32::try_from(time.as_millis()).unwrap_or(u32::MAX);
+        let place = (request.until_undone && !limit.is_zero()).then(|| Place {
+            age_ms: millis(self.elapsed()),
+            is_last_wait: self.patience <= limits::SEARCH_PATIENCE,
+        });
         let request = AwaitWriters {
-            wait_limit_ms: u32::try_from(limit.as_millis()).unwrap_or(u32::MAX),
+            wait_limit_ms: millis(limit),
+            place,
             ..request.clone()
         };
         let awaited = pool.registrar().await_writers(request, self.outage_limit);
@@ -101,6 +114,8 @@ impl Waiting {
             .extend(awaited.in_cycle.into_iter().filter_map(Xid::from_u64));
         all.undone.extend(awaited.undone);
         all.rolling_back.extend(awaited.rolling_back);
+        all.is_overtaken |= awaited.is_overtaken;
+        all.follows_ordinary_work |= awaited.follows_ordinary_work;
         all.is_searcher_decided = awaited.is_searcher_decided;
         Ok(awaited.undecided)
     }

@@ -270,6 +270,10 @@ impl Processes {
     /// Completes when a search waits for this writer. It asks without a pause, because a statement does
     /// not wait long.
     pub(crate) async fn until_awaited(&self, writer: Xid) -> Result<()> {
+        self.until_searches_await(writer, 1).await
+    }
+
+    pub(crate) async fn until_searches_await(&self, writer: Xid, count: usize) -> Result<()> {
         let mut operator = OperatorClient::connect(self.coordinator_url.clone()).await?;
         let deadline = accede_tests::clock::now() + SOON;
         loop {
@@ -285,11 +289,12 @@ impl Processes {
                 .await?
                 .into_inner()
                 .database_waits;
-            let mut waiters = waits
+            let waiters = waits
                 .into_iter()
                 .flat_map(|it| it.waits)
                 .flat_map(|it| it.waiter);
-            if waiters.any(|waiter| waiter.state == accede_proto::waits::SEARCHING) {
+            let searches = waiters.filter(|waiter| waiter.state == accede_proto::waits::SEARCHING);
+            if searches.count() >= count {
                 return Ok(());
             }
         }

@@ -2,6 +2,7 @@
 //! writer and the searcher use different agents.
 
 mod generated;
+mod numbers;
 mod ordinary;
 mod shop;
 
@@ -12,6 +13,10 @@ use anyhow::{Result, bail, ensure};
 
 use self::{
     generated::generated_requests_equal_a_direct_connection,
+    numbers::{
+        query_with_a_fixed_snapshot_leaves_the_wait_to_the_commit,
+        requests_that_wait_for_one_writer_take_different_numbers,
+    },
     ordinary::{
         load_and_save_never_keeps_an_undone_value,
         page_reads_at_once_and_cannot_save_an_undone_value,
@@ -467,6 +472,8 @@ macro_rules! on_server {
             commit_waits_for_a_slow_writer_and_shares_its_fate
             requests_that_insert_and_then_count_both_commit
             generated_requests_equal_a_direct_connection
+            requests_that_wait_for_one_writer_take_different_numbers
+            query_with_a_fixed_snapshot_leaves_the_wait_to_the_commit
             $own_test
         );
     };

@@ -1,0 +1,99 @@
+//! Requests that take the next free number without a lock, and that a wait must not bring closer together.
+
+use std::time::Duration;
+
+use accede_proto::{Xid, v1::Status};
+use accede_rm_agent::limits::SEARCH_PATIENCE;
+use accede_tests::clock;
+use anyhow::Result;
+
+use super::{
+    shop::{Route, Server, Shop, Step, Style, step},
+    undecided,
+};
+
+/// How long after the first request the second arrives.
+const DISTANCE: Duration = Duration::from_millis(300);
+
+const TABLES: &str = "
+CREATE TABLE invoice (id bigint PRIMARY KEY, number bigint NOT NULL);
+CREATE TABLE rate (id bigint PRIMARY KEY)";
+const NEXT: &str = "SELECT coalesce(max(number), 0) + 1 FROM invoice";
+
+/// Returns the number that it has taken.
+async fn take(route: &Route, xid: Xid, style: Style, (id, first): (i64, &[Step])) -> Result<i64> {
+    let program = |results: &[Vec<i64>]| match results.get(first.len()..) {
+        None => first.get(results.len()).cloned(),
+        Some([]) => Some(step(NEXT, &[])),
+        Some([next]) => Some(step("INSERT INTO invoice VALUES (?, ?)", &[id, next[0]])),
+        Some(_) => None,
+    };
+    Ok(route.run(Some(xid), style, program).await?[first.len()][0])
+}
+
+pub(super) async fn requests_that_wait_for_one_writer_take_different_numbers(
+    server: Server,
+) -> Result<()> {
+    let shop = Shop::new(server, TABLES).await?;
+    for (round, style) in (0..).zip(Style::ALL) {
+        let [one, other] = [0, 1].map(|it| &shop.routes[(it + round as usize / 2) % 2]);
+        let (id, first, second) = (3 * round, shop.begin().await?, shop.begin().await?);
+        let insert = format!("INSERT INTO invoice VALUES ({id}, {id})");
+        let writer = undecided(&shop, one, &[&insert]).await?;
+        let began = clock::now();
+        let (ahead, behind) = tokio::try_join!(
+            async {
+                let number = take(one, first, style, (id + 1, &[])).await?;
+                let written = clock::now();
+                shop.commit(first).await?;
+                anyhow::Ok((number, written))
+            },
+            async {
+                shop.until_awaited(writer).await?;
+                tokio::time::sleep(DISTANCE).await;
+                let decision = async {
+                    let awaited = shop.until_searches_await(writer, 2);
+                    // On a busy machine, the first stops waiting before the second begins.
+                    tokio::time::timeout(SEARCH_PATIENCE, awaited)
+                        .await
+                        .unwrap_or(Ok(()))?;
+                    let decided = clock::now();
+                    shop.commit(writer).await.map(|_| decided)
+                };
+                let taken = tokio::try_join!(take(other, second, style, (id + 2, &[])), decision)?;
+                shop.commit(second).await.map(|_| taken)
+            }
+        )?;
+        // On a busy machine, they could collide on a direct connection too.
+        let is_slow = ahead.1 - began >= SEARCH_PATIENCE || ahead.1 - behind.1 >= DISTANCE;
+        assert!(
+            is_slow || (ahead.0, behind.0) == (id + 1, id + 2),
+            "{style:?}: {ahead:?}, {behind:?}"
+        );
+    }
+    Ok(())
+}
+
+pub(super) async fn query_with_a_fixed_snapshot_leaves_the_wait_to_the_commit(
+    server: Server,
+) -> Result<()> {
+    let shop = Shop::new(server, TABLES).await?;
+    let mut first = vec![step("SELECT count(*) FROM rate", &[])];
+    if let Server::Postgres = server {
+        first.insert(
+            0,
+            step("SET TRANSACTION ISOLATION LEVEL REPEATABLE READ", &[]),
+        );
+    }
+    let (route, style) = (&shop.routes[1], Style::ALL[3]);
+    let writer = undecided(&shop, route, &["INSERT INTO invoice VALUES (1, 1)"]).await?;
+    let (second, third) = (shop.begin().await?, shop.begin().await?);
+    assert_eq!(take(route, second, style, (2, &first)).await?, 2);
+    assert_eq!(take(route, third, style, (3, &first)).await?, 3);
+
+    shop.roll_back(writer).await?;
+    for xid in [second, third] {
+        assert_eq!(shop.commit(xid).await?, Status::RolledBack);
+    }
+    Ok(())
+}
