@@ -126,7 +126,9 @@ area_proxy() {
     version=copies RUST_TEST_THREADS=5 suite tests/system:proxy copies::
     version=memory slow alone suite tests/system:proxy held::memory:: --ignored --nocapture
     # Its orders must end within the default timeouts.
-    version=rush RUST_TEST_THREADS=1 suite tests/system:proxy rush::
+    local rushes=(rush::{proxy_on_postgres,library_on_mariadb})
+    version=rush RUST_TEST_THREADS=1 suite tests/system:proxy "${rushes[@]}"
+    version='other rushes' RUST_TEST_THREADS=1 not_in_ci suite tests/system:proxy rush:: "${rushes[@]/#/--skip=}"
     version='with a standby' suite tests/system:proxy standby::
     bare suite proxy:lib
     bare suite proxy/wire:lib
@@ -215,7 +217,10 @@ area_compat() {
 
 area_packages() {
     local language mode project
-    for language in go java node python; do client_run "$language/test" --with-table; done
+    client_run python/test --with-table
+    for language in go java node; do client_run "$language/test"; done
+    # CI plays the scenarios in Python, in both modes, and in Rust.
+    for language in go java node; do not_in_ci client_run "$language/test" --table; done
     rust_scenarios alone
     version='with go' rust_scenarios go
     for language in java node python; do version="with $language" slow rust_scenarios "$language"; done
@@ -269,7 +274,9 @@ area_databases() {
     suite rm-agent:lib galera::rollback_waits bouncer::
     version='on Galera' slow suite rm-agent:lib galera:: --skip galera::rollback_waits
     on_mysql suite rm-agent/sea-orm:entities on_mariadb
-    on_mysql suite tests/system:proxy mysql::
+    local dialect=(mysql::{transactions,searches}::)
+    on_mysql suite tests/system:proxy "${dialect[@]}"
+    version=rest not_in_ci on_mysql suite tests/system:proxy mysql:: "${dialect[@]/#/--skip=}"
     version=copies slow on_mysql suite tests/system:proxy copies:: --skip on_postgres
     suite tests/system:proxy bouncer::
     suite tests/system:system bouncer::
