@@ -12,6 +12,10 @@ pub const NEW_LEADER: &str = "retryable failure: the coordinator has restarted o
 /// The start of the reason with which an agent rolls back a transaction that may build on undone rows.
 pub const UNDONE_ROWS: &str = "retryable failure: a statement has met undecided rows";
 
+/// What precedes the application's reason for a rollback after such an error.
+pub const HIDDEN_DUPLICATE: &str =
+    "retryable failure: an undecided row has caused a duplicate key: ";
+
 /// The reason that an agent reports for a failed branch.
 #[must_use]
 pub fn reason(why: String, is_retryable: bool) -> String {

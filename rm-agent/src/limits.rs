@@ -91,6 +91,10 @@ pub const DOUBTS_KEPT: Duration = Duration::from_secs(10);
 /// How often a statement that cannot be repeated waits for further writers before it runs.
 pub(crate) const SEARCH_ROUNDS: usize = 3;
 
+/// The length up to which a statement in a held session is analyzed, which takes ten times its size in
+/// memory. A longer one may search and change any row.
+pub(crate) const MAX_DESCRIBED_BYTES: usize = 4 << 20;
+
 /// How often a query runs while rollbacks keep changing its result.
 pub(crate) const SEARCH_ATTEMPTS: usize = 10;
 

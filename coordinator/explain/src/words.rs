@@ -123,6 +123,9 @@ pub fn roll_back_sentence(reason: &RollBackReason) -> String {
         Code::BranchFailed if detail.contains(accede_proto::LOST_WRITES) => {
             with("it would have committed without some of its work")
         }
+        Code::BranchFailed if detail.contains(retryable::UNDONE_ROWS) => {
+            with("it may have built on rows that were then undone")
+        }
         Code::BranchFailed => {
             with("a branch that was kept open could not be prepared or committed")
         }

@@ -185,7 +185,7 @@ impl ServerContext {
 
     pub(crate) fn set_leader_epoch(&self, epoch: Option<Epoch>) {
         self.lock_waits.clear();
-        self.written_tables.clear(clock::now());
+        self.written_tables.clear(&self.state.read(), clock::now());
         *self.calls.lock() = epoch.map(|_| Calls::default());
         let ended = CancellationToken::new();
         let leadership = epoch.map(|epoch| LeaderEpoch {

@@ -81,6 +81,9 @@ pub const WRITERS_LISTED: usize = 50_000;
 /// How many of the latest undone branches a leader remembers. For a search that began before them, an
 /// agent reads its undo records.
 pub(crate) const UNDOS_REMEMBERED: usize = 50_000;
+/// How long the changes of held sessions are remembered after their commit, and their greatest
+/// [weight](accede_proto::rows::Changes::weight) together.
+pub(crate) const COMMITS_REMEMBERED: (Duration, usize) = (Duration::from_secs(10), 2_000_000);
 /// How long a table must not have been written before an agent is told that it is quiet. Otherwise each
 /// write to a moderately busy table could be delayed.
 pub(crate) const QUIET_AFTER: Duration = Duration::from_secs(1);

@@ -4,8 +4,12 @@
 //! The state lists the branches that can still be undone. A search may also have seen one that has been
 //! undone since it began, so the latest undos are kept here.
 //!
+//! It also knows the rows that held sessions have [changed](hidden).
+//!
 //! An agent need not ask about a *quiet* table for [`QUIET_PROMISE`]. Until then, the response to
 //! another agent's registration in that table is held back, and with it the branch's local commit.
+
+mod hidden;
 
 use std::{
     collections::{HashMap, VecDeque},
@@ -15,12 +19,16 @@ use std::{
 
 use accede_core::{BranchId, ProcessId, Resource, State, TableId, Timestamp, Xid};
 use accede_proto::{
-    v1::{AskWriters, BranchEvent, TableWritten, Writers, branch_event::Body, writers::Branch},
+    v1::{
+        AskWriters, BranchEvent, RowSet, TableWritten, Writers, branch_event::Body, writers::Branch,
+    },
     waits::QUIET_PROMISE,
 };
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
+pub(crate) use self::hidden::hides_rows;
+use self::hidden::{HiddenRows, unknown_table};
 use crate::{
     limits::{QUIET_AFTER, UNDOS_REMEMBERED, WATCHED_TABLES, WRITERS_LISTED},
     wire::output::Output,
@@ -41,6 +49,7 @@ struct Known {
     /// `undos` has all that were reported after this time.
     complete_since: Instant,
     undos: VecDeque<Undo>,
+    hidden: HiddenRows,
     watched: HashMap<TableId, Watched>,
 }
 
@@ -89,6 +98,7 @@ impl Known {
             since: now,
             complete_since: now,
             undos: VecDeque::new(),
+            hidden: HiddenRows::new(now),
             watched: HashMap::new(),
         }
     }
@@ -118,6 +128,7 @@ impl Known {
             .writers_of_table(asker.resource, name)
             .next()
             .is_some()
+            || self.hidden.has_table(asker.resource, id)
             || table.written.is_some_and(|at| now < at + QUIET_AFTER)
         {
             return None;
@@ -133,6 +144,26 @@ impl Known {
         table.promises.insert(asker.agent, promise);
         Some(now - table.written.unwrap_or(table.first_asked))
     }
+
+    /// Replaces the unknown table with all watched ones.
+    fn spell_out(&self, resource: &Resource, tables: Vec<TableId>) -> Vec<TableId> {
+        if !tables.contains(&unknown_table(resource)) {
+            return tables;
+        }
+        let own = self
+            .watched
+            .iter()
+            .filter(|(_, it)| *it.name.resource == **resource);
+        own.map(|(id, _)| *id).chain(tables).collect()
+    }
+
+    fn note_change(&mut self, tables: &[TableId], now: Instant) {
+        for id in tables {
+            if let Some(table) = self.watched.get_mut(id) {
+                table.written = Some(now);
+            }
+        }
+    }
 }
 
 impl WrittenTables {
@@ -141,8 +172,10 @@ impl WrittenTables {
     }
 
     /// Forgets everything after a leadership change.
-    pub(crate) fn clear(&self, now: Instant) {
-        *self.0.lock() = Known::new(now);
+    pub(crate) fn clear(&self, state: &State, now: Instant) {
+        let mut known = Known::new(now);
+        known.hidden.take_over(state, now);
+        *self.0.lock() = known;
     }
 
     /// Responds to a question. No registration may be answered that `state` does not have.
@@ -172,6 +205,15 @@ impl WrittenTables {
         let open = tables.flat_map(|table| state.writers_of_table(resource, table));
         let all = open.map(|branch| listed(state, at, branch)).chain(undone);
         let branches = Vec::from_iter(all.take(WRITERS_LISTED));
+        let (hiders, complete_since) = if question.rows.is_empty() {
+            (Vec::new(), known.complete_since)
+        } else {
+            let period = (now.checked_sub(within).unwrap_or(known.since), now);
+            let hiders = known
+                .hidden
+                .hiders((state, resource), &question.rows, period);
+            (hiders, known.hidden.complete_since)
+        };
         let quiet_us = |name: &String| {
             let quiet = known.promise(state, asker, name, now);
             quiet.map_or(0, |time| micros(time).max(1))
@@ -180,7 +222,41 @@ impl WrittenTables {
             are_too_many: branches.len() == WRITERS_LISTED,
             branches,
             quiet_us: question.watched.iter().map(quiet_us).collect(),
-            remembered_us: micros(now - known.complete_since),
+            remembered_us: micros(now - complete_since),
+            hiders,
+        }
+    }
+
+    /// Notes the rows of a local commit in a held session. Returns their tables, and a time as
+    /// [`note_registration`](Self::note_registration) does.
+    pub(crate) fn note_hidden(
+        &self,
+        (state, xid): (&State, Xid),
+        asker: &Asker<'_>,
+        rows: Vec<RowSet>,
+        now: Instant,
+    ) -> (Vec<TableId>, Option<Instant>) {
+        let Some(transaction) = state.transaction(xid) else {
+            return (Vec::new(), None);
+        };
+        let mut known = self.0.lock();
+        let tables = known.hidden.add((transaction, asker.resource), rows, now);
+        let tables = known.spell_out(asker.resource, tables);
+        drop(known);
+        let until = self.note_registration(asker.agent, &tables, now);
+        (tables, until)
+    }
+
+    pub(crate) fn has_hidden_rows(&self, xid: Xid) -> bool {
+        self.0.lock().hidden.has_transaction(xid)
+    }
+
+    /// Follows a step of a transaction after which it may no longer hide rows.
+    pub(crate) fn settle_hidden(&self, state: &State, xid: Xid, now: Instant) {
+        let mut known = self.0.lock();
+        for (resource, tables) in known.hidden.settle(state, xid, now) {
+            let tables = known.spell_out(&resource, tables);
+            known.note_change(&tables, now);
         }
     }
 
@@ -231,11 +307,7 @@ impl WrittenTables {
             return;
         }
         let mut known = self.0.lock();
-        for id in &tables {
-            if let Some(table) = known.watched.get_mut(id) {
-                table.written = Some(now);
-            }
-        }
+        known.note_change(&tables, now);
         if known.undos.len() >= UNDOS_REMEMBERED
             && let Some(oldest) = known.undos.pop_front()
         {

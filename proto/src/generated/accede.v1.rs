@@ -4968,7 +4968,7 @@ pub struct BranchRequest {
     pub tag: u64,
     #[prost(
         oneof = "branch_request::Body",
-        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22"
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24"
     )]
     pub body: ::core::option::Option<branch_request::Body>,
 }
@@ -5025,6 +5025,12 @@ pub mod branch_request {
         AskWriters(super::AskWriters),
         #[prost(message, tag = "22")]
         AwaitWriters(super::AwaitWriters),
+        /// The response is `accepted`.
+        #[prost(message, tag = "23")]
+        RowsHidden(super::RowsHidden),
+        /// The response is `accepted`.
+        #[prost(message, tag = "24")]
+        DuplicateMet(super::DuplicateMet),
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -5509,7 +5515,7 @@ pub struct AskStanding {
 }
 /// Asks which branches hold exclusive or escrow row locks in these tables. A leader responds only
 /// after a quorum has confirmed its leadership.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct AskWriters {
     #[prost(string, tag = "1")]
     pub resource: ::prost::alloc::string::String,
@@ -5522,6 +5528,103 @@ pub struct AskWriters {
     /// Asks which of these tables are quiet.
     #[prost(string, repeated, tag = "4")]
     pub watched: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Asks for the transactions that hide some of these rows, or did so within `undone_within_us`.
+    #[prost(message, repeated, tag = "5")]
+    pub rows: ::prost::alloc::vec::Vec<RowSet>,
+}
+/// Describes rows of a table by some of their values. It may stand for further rows too. Names and values
+/// are hashed.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct RowSet {
+    /// In lowercase, and without its schema. The empty name stands for all tables.
+    #[prost(string, tag = "1")]
+    pub table: ::prost::alloc::string::String,
+    #[prost(enumeration = "row_set::Form", tag = "2")]
+    pub form: i32,
+    /// The columns that a writer has changed, or whose change matters to a search.
+    #[prost(fixed64, repeated, tag = "3")]
+    pub columns: ::prost::alloc::vec::Vec<u64>,
+    #[prost(bool, tag = "4")]
+    pub has_all_columns: bool,
+    /// Each row has one of the values in each of these columns.
+    #[prost(message, repeated, tag = "5")]
+    pub known: ::prost::alloc::vec::Vec<row_set::Column>,
+}
+/// Nested message and enum types in `RowSet`.
+pub mod row_set {
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct Column {
+        #[prost(fixed64, tag = "1")]
+        pub name: u64,
+        /// In ascending order. NULL is left out, because it equals nothing.
+        #[prost(fixed64, repeated, tag = "2")]
+        pub values: ::prost::alloc::vec::Vec<u64>,
+    }
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
+    #[repr(i32)]
+    pub enum Form {
+        Unspecified = 0,
+        Inserted = 1,
+        /// As they are after an update.
+        Updated = 2,
+        /// As they were before an update or a deletion.
+        Replaced = 3,
+    }
+    impl Form {
+        /// String value of the enum field names used in the ProtoBuf definition.
+        ///
+        /// The values are not transformed in any way and thus are considered stable
+        /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+        pub fn as_str_name(&self) -> &'static str {
+            match self {
+                Self::Unspecified => "FORM_UNSPECIFIED",
+                Self::Inserted => "FORM_INSERTED",
+                Self::Updated => "FORM_UPDATED",
+                Self::Replaced => "FORM_REPLACED",
+            }
+        }
+        /// Creates an enum from field names used in the ProtoBuf definition.
+        pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+            match value {
+                "FORM_UNSPECIFIED" => Some(Self::Unspecified),
+                "FORM_INSERTED" => Some(Self::Inserted),
+                "FORM_UPDATED" => Some(Self::Updated),
+                "FORM_REPLACED" => Some(Self::Replaced),
+                _ => None,
+            }
+        }
+    }
+}
+/// A local transaction has changed rows that no other transaction sees before the global commit. It must
+/// not be acknowledged before the response. Only the leader's memory has this, so a new leader assumes that
+/// the open XA branches hide all rows.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct RowsHidden {
+    #[prost(string, tag = "1")]
+    pub resource: ::prost::alloc::string::String,
+    #[prost(fixed64, tag = "2")]
+    pub xid: u64,
+    #[prost(message, repeated, tag = "3")]
+    pub rows: ::prost::alloc::vec::Vec<RowSet>,
+}
+/// A transaction has met a duplicate key in a row that was hidden from it. If its application asks for the
+/// rollback, that is reported as retryable.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DuplicateMet {
+    #[prost(string, tag = "1")]
+    pub resource: ::prost::alloc::string::String,
+    #[prost(fixed64, tag = "2")]
+    pub xid: u64,
 }
 /// The response to `AskWriters`. It may list further branches.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -5538,6 +5641,8 @@ pub struct Writers {
     /// branch in a quiet table within 20 ms of the request, because its registration would be held back.
     #[prost(uint64, repeated, tag = "4")]
     pub quiet_us: ::prost::alloc::vec::Vec<u64>,
+    #[prost(message, repeated, tag = "5")]
+    pub hiders: ::prost::alloc::vec::Vec<writers::Hider>,
 }
 /// Nested message and enum types in `Writers`.
 pub mod writers {
@@ -5553,6 +5658,24 @@ pub mod writers {
         /// The time since its undo was reported, if there has been one.
         #[prost(uint64, optional, tag = "4")]
         pub undone_us_ago: ::core::option::Option<u64>,
+    }
+    /// A transaction that hides some of the rows in question, or has done so until its commit.
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct Hider {
+        #[prost(fixed64, tag = "1")]
+        pub xid: u64,
+        /// A table that has such rows.
+        #[prost(string, tag = "2")]
+        pub table: ::prost::alloc::string::String,
+        /// The time since its first report.
+        #[prost(uint64, tag = "3")]
+        pub age_us: u64,
+        /// The time since its rows are known to be visible.
+        #[prost(uint64, optional, tag = "4")]
+        pub visible_us_ago: ::core::option::Option<u64>,
+        /// Its commit has been requested, so they may be visible already.
+        #[prost(bool, tag = "5")]
+        pub is_committing: bool,
     }
 }
 /// Another agent has written a table that this one was told is quiet. It is only advice.
@@ -5589,6 +5712,13 @@ pub struct AwaitWriters {
     /// other searches that wait for these writers, and also waits for those of them that write the table.
     #[prost(message, optional, tag = "8")]
     pub place: ::core::option::Option<await_writers::Place>,
+    /// The writers hide their rows. So a commit is awaited until it has reached the resource, and a rollback
+    /// is not awaited.
+    #[prost(bool, tag = "9")]
+    pub until_visible: bool,
+    /// The database's process id for an ordinary searcher's session, by which a cycle is recognized.
+    #[prost(uint32, tag = "10")]
+    pub pid: u32,
 }
 /// Nested message and enum types in `AwaitWriters`.
 pub mod await_writers {

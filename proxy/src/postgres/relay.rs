@@ -123,6 +123,10 @@ impl Rules for Sql<'_> {
         }
     }
 
+    fn follows(&self, scope: Scope) -> bool {
+        self.checks(scope) || scope == Scope::Local && self.shared.mode == Mode::Xa
+    }
+
     fn requires_xid(&self) -> bool {
         self.refuses_unmarked && self.is_own_database
     }
@@ -147,7 +151,7 @@ impl Rules for Sql<'_> {
         if let Some((xid, sql)) = xid.zip(statement.sql) {
             self.shared.clients.repeats.note_statement(xid, sql);
         }
-        if !self.is_own_database || self.shared.mode != Mode::At {
+        if !self.is_own_database {
             return Start::Now;
         }
         let sent = Sent {
@@ -155,7 +159,8 @@ impl Rules for Sql<'_> {
             sql: statement.sql.and_then(|sql| str::from_utf8(sql).ok()),
             values: statement.values,
             types: statement.types,
-            may_search: statement.may_search && self.is_captured(),
+            may_search: statement.may_search
+                && (self.is_captured() || self.shared.mode == Mode::Xa),
             may_repeat: statement.may_repeat,
         };
         match self.tracker.before(&self.shared.branches(), sent) {
@@ -174,7 +179,7 @@ impl Rules for Sql<'_> {
     }
 
     fn reads_wait(&self) -> bool {
-        self.shared.mode == Mode::At && proxied::reads_wait()
+        proxied::reads_wait()
     }
 
     fn note(&self, event: Event<'_>) {

@@ -53,6 +53,12 @@ pub(crate) const MAX_VARIANTS: usize = 256;
 /// How many rows a read can return or aggregate, and still count as small enough to be run twice.
 pub(crate) const MAX_EVIDENCE_ROWS: u64 = 1000;
 
+/// How many queries that have not waited a connection in held mode remembers for its next writes, for how
+/// long, and the greatest size of each.
+pub(crate) const MAX_STALE_READS: usize = 64;
+pub(crate) const STALE_READS_KEPT: Duration = Duration::from_secs(10);
+pub(crate) const MAX_STALE_READ_BYTES: usize = 16 * 1024;
+
 /// How long such a read can take. The evidence of a slower one may cost more than it saves.
 pub(crate) const MAX_EVIDENCE_TIME: Duration = Duration::from_millis(10);
 

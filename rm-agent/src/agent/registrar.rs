@@ -277,6 +277,14 @@ impl Registrar for SessionRegistrar {
         Box::pin(self.wait_for_writers(request, patience))
     }
 
+    fn report(
+        &self,
+        report: RequestBody,
+        patience: Duration,
+    ) -> BoxFuture<'_, Result<(), Refused>> {
+        Box::pin(self.send_report(report, patience))
+    }
+
     fn quiet_tables(&self) -> Option<&QuietTables> {
         Some(&self.quiet)
     }

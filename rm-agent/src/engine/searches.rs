@@ -15,11 +15,15 @@
 //!
 //! A statement that cannot run again waits beforehand too, which avoids most of its failures. A search of
 //! [quiet](crate::registrar::quiet) tables costs no round trip.
+//!
+//! All that is for AT. The rows of held sessions and of [`xa`] are [`hidden`] instead.
 
 mod catalog;
 mod choices;
 mod dependency;
 mod doubts;
+mod footprint;
+mod hidden;
 mod inquiry;
 mod matching;
 mod plan;
@@ -29,6 +33,7 @@ mod versions;
 mod view;
 mod waiting;
 mod writers;
+mod xa;
 
 use std::{
     collections::HashSet,

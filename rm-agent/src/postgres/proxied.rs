@@ -10,6 +10,7 @@ mod collisions;
 mod commit;
 mod forecast;
 pub(crate) mod held;
+mod hidden;
 mod inquiries;
 mod locked;
 mod ordinary;
@@ -21,6 +22,7 @@ mod skip_locked;
 mod tables;
 mod tracker;
 pub(crate) mod waits;
+mod xa_searches;
 
 use std::{collections::BTreeSet, pin::Pin, sync::Arc, time::Duration};
 

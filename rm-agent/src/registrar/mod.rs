@@ -12,7 +12,10 @@ use std::{sync::Arc, time::Duration};
 
 use accede_proto::{
     Xid,
-    v1::{AskWriters, AwaitWriters, AwaitedWriters, LockWaitsSeen, Mode, Victim, Writers},
+    v1::{
+        AskWriters, AwaitWriters, AwaitedWriters, LockWaitsSeen, Mode, Victim, Writers,
+        branch_request,
+    },
 };
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
@@ -286,6 +289,18 @@ pub trait Registrar: Send + Sync + 'static {
         drop((request, patience));
         let refused = Refused::new(RefusalCode::Invalid, "only an agent can wait for writers");
         Box::pin(std::future::ready(Err(refused)))
+    }
+
+    /// Sends a report about hidden rows, and waits for a lost coordinator up to `patience`. It is not part of
+    /// this crate's stable API.
+    #[doc(hidden)]
+    fn report(
+        &self,
+        report: branch_request::Body,
+        patience: Duration,
+    ) -> BoxFuture<'_, Result<(), Refused>> {
+        drop((report, patience));
+        Box::pin(std::future::ready(Ok(())))
     }
 
     /// Present if searches wait for undecided rows. It is not part of this crate's stable API.

@@ -116,6 +116,11 @@ impl QuietTables {
         }
     }
 
+    /// Like [`note_written`](Self::note_written), for a write to unknown tables.
+    pub(crate) fn note_all_written(&self, resource: &str) {
+        self.0.lock().remove(resource);
+    }
+
     /// Follows the end of a session, after which the coordinator would announce no write.
     pub(crate) fn forget(&self) {
         self.0.lock().clear();

@@ -345,6 +345,14 @@ impl Reader {
                 let call = self.about_writers(context, tag, &wire.resource)?;
                 call.wait(wire).map(|()| None)
             }
+            Some(Body::RowsHidden(wire)) => {
+                let call = self.about_writers(context, tag, &wire.resource)?;
+                call.note_hidden(wire).map(|()| None)
+            }
+            Some(Body::DuplicateMet(wire)) => {
+                let call = self.about_writers(context, tag, &wire.resource)?;
+                call.note_duplicate(wire.xid).map(|()| None)
+            }
             Some(Body::PromisesSeen(wire)) => {
                 let resource = self.resource(&wire.resource)?;
                 let seen = Promises {

@@ -124,7 +124,8 @@ impl Transactions for TransactionsService {
         request: Request<RollBackRequest>,
     ) -> Result<Response<Outcome>, Status> {
         let command = convert::roll_back(request.into_inner()).map_err(refused)?;
-        self.decide(command.xid, Command::RollBack(command)).await
+        self.decide(command.xid, self.context.lock_waits.roll_back(command))
+            .await
     }
 
     async fn start_saga(

@@ -268,7 +268,7 @@ fn job(
                 command.xid,
                 call(TransactionAsk::Decide(command.xid, None)),
             );
-            Job::Command(Command::RollBack(command), ask)
+            Job::Command(context.lock_waits.roll_back(command), ask)
         }),
         Some(Body::StartSaga(start)) => context.saga(start).map(|command| {
             let ask = held::delayed(

@@ -3,8 +3,13 @@
 use std::{sync::Arc, time::Duration};
 
 use accede_core::{Resource, State, Timestamp, Xid};
-use accede_proto::v1::{AskWriters, AwaitWriters, AwaitedWriters, branch_event::Body};
-use tokio::{sync::Notify, time::timeout};
+use accede_proto::v1::{
+    AskWriters, AwaitWriters, AwaitedWriters, Empty, RowsHidden, branch_event::Body,
+};
+use tokio::{
+    sync::Notify,
+    time::{sleep_until, timeout},
+};
 
 use crate::{
     clock,
@@ -31,7 +36,7 @@ pub(super) struct Call {
 impl Call {
     /// Returns the job that responds, unless that has happened already.
     pub(super) fn ask(self, question: AskWriters) -> Checked<Option<Job>> {
-        let tables = question.tables.len() + question.watched.len();
+        let tables = question.tables.len() + question.watched.len() + question.rows.len();
         convert::at_most("the list of tables", tables, ASK_ENDED)?;
         // The entries in flight do not matter, but a former leader would miss the latest branches.
         if self.context.peers.is_none() {
@@ -44,13 +49,43 @@ impl Call {
         }))))
     }
 
-    fn answer(&self, state: &State, question: &AskWriters) {
-        let (context, session) = (&self.context, &self.session);
-        let asker = Asker {
-            agent: session.agent,
-            output: &session.output,
+    fn asker(&self) -> Asker<'_> {
+        Asker {
+            agent: self.session.agent,
+            output: &self.session.output,
             resource: &self.resource,
-        };
+        }
+    }
+
+    pub(super) fn note_hidden(self, report: RowsHidden) -> Checked<()> {
+        let (context, xid) = (&self.context, convert::xid(report.xid)?);
+        let (tables, until) = (context.written_tables).note_hidden(
+            (&context.state.read(), xid),
+            &self.asker(),
+            report.rows,
+            clock::now(),
+        );
+        context.lock_waits.note_hidden(xid, &tables);
+        let accept = move || self.session.push(self.tag, Body::Accepted(Empty {}));
+        match until {
+            None => accept(),
+            Some(until) => drop(tokio::spawn(async move {
+                sleep_until(until).await;
+                accept();
+            })),
+        }
+        Ok(())
+    }
+
+    pub(super) fn note_duplicate(self, xid: u64) -> Checked<()> {
+        let context = &self.context;
+        (context.lock_waits).note_duplicate(&context.state.read(), convert::xid(xid)?);
+        self.session.push(self.tag, Body::Accepted(Empty {}));
+        Ok(())
+    }
+
+    fn answer(&self, state: &State, question: &AskWriters) {
+        let (context, session, asker) = (&self.context, &self.session, self.asker());
         let now = (clock::now(), context.clock.at());
         let writers = context.written_tables.answer(state, &asker, question, now);
         session.push(self.tag, Body::Writers(writers));
@@ -81,7 +116,9 @@ impl Call {
             table,
             writers,
             until_undone: request.until_undone,
+            until_visible: request.until_visible,
             holds_local_locks: request.holds_local_locks,
+            pid: request.pid,
             since,
             place,
             is_ready: false,

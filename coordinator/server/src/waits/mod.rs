@@ -13,11 +13,16 @@ mod searches;
 mod tests;
 mod turns;
 
-use std::{cmp::Reverse, collections::HashMap, sync::Arc, time::Duration};
+use std::{
+    cmp::Reverse,
+    collections::{HashMap, HashSet},
+    sync::Arc,
+    time::Duration,
+};
 
 use accede_core::{
-    Blocked, BranchId, Command, LockKey, ProcessId, Resource, RollBackReason, State, Timestamp,
-    Transaction, Xid, turn_queues,
+    Blocked, BranchId, Command, LockKey, ProcessId, Resource, RollBack, RollBackReason, State,
+    TableId, Timestamp, Transaction, Xid, turn_queues,
 };
 use accede_proto::{
     retryable,
@@ -65,6 +70,8 @@ struct Table {
     pools: Pools,
     turns: Turns,
     searches: Searches,
+    /// The open transactions that have met a duplicate key in a hidden row.
+    duplicates: HashSet<Xid>,
 }
 
 /// The waits in all databases, for the metrics.
@@ -255,7 +262,9 @@ impl LockWaits {
         self.with_turns(state, |turns, view| {
             turns.end((xid, is_rolled_back), view, now)
         });
-        self.table.lock().searches.wake(xid);
+        let mut table = self.table.lock();
+        table.searches.wake(xid);
+        table.duplicates.remove(&xid);
     }
 
     /// Notes which sessions of its database block a transaction.
@@ -293,6 +302,32 @@ impl LockWaits {
 impl LockWaits {
     pub(crate) fn begin_search(&self, id: SearchId, search: Search) {
         self.table.lock().searches.begin(id, search);
+    }
+
+    pub(crate) fn wake_searches(&self, writer: Xid) {
+        self.table.lock().searches.wake(writer);
+    }
+
+    pub(crate) fn note_duplicate(&self, state: &State, xid: Xid) {
+        if state
+            .transaction(xid)
+            .is_some_and(|it| it.decision().is_none())
+        {
+            self.table.lock().duplicates.insert(xid);
+        }
+    }
+
+    /// The command for an application's request, which says so if another attempt may do better.
+    pub(crate) fn roll_back(&self, mut request: RollBack) -> Command {
+        if self.table.lock().duplicates.contains(&request.xid) {
+            request.detail.insert_str(0, retryable::HIDDEN_DUPLICATE);
+        }
+        Command::RollBack(request)
+    }
+
+    /// Follows a local commit in a held session.
+    pub(crate) fn note_hidden(&self, xid: Xid, tables: &[TableId]) {
+        self.table.lock().searches.note_written(xid, tables);
     }
 
     /// Follows the report of a branch's local commit.
@@ -367,9 +402,12 @@ fn said(reason: &RollBackReason) -> Option<&str> {
 
 /// Whether a transaction that was rolled back for this reason may succeed if it is run again.
 pub(crate) fn is_retryable(reason: &RollBackReason) -> bool {
-    let has_new_leader =
-        matches!(reason, RollBackReason::Requested(said) if **said == *retryable::NEW_LEADER);
-    has_new_leader || said(reason).is_some_and(retryable::is_marked)
+    match reason {
+        RollBackReason::Requested(said) => {
+            said == retryable::NEW_LEADER || said.starts_with(retryable::HIDDEN_DUPLICATE)
+        }
+        reason => said(reason).is_some_and(retryable::is_marked),
+    }
 }
 
 /// The cycle, if the transaction was rolled back as the victim of a deadlock.

@@ -78,6 +78,18 @@ impl Report {
         Some((since, self.read_after.filter(|until| since <= *until)?))
     }
 
+    pub(super) fn plain_sessions_ahead_of(
+        &self,
+        xid: Xid,
+    ) -> impl Iterator<Item = &DatabaseSession> {
+        let ids = self.waiter_of(xid).map(|_| self.ahead_of(xid));
+        let sessions = ids
+            .into_iter()
+            .flatten()
+            .filter_map(|id| self.sessions.get(&id));
+        sessions.filter(|session| session.xid == 0)
+    }
+
     /// The ids of a transaction's sessions, and of the plain sessions that they wait for, directly
     /// or through other plain sessions.
     pub(super) fn ahead_of(&self, xid: Xid) -> HashSet<u64> {

@@ -22,7 +22,7 @@ use tokio::sync::Notify;
 
 pub(crate) use self::spacing::Place;
 use super::turns::{Turns, View};
-use crate::limits::TURN_REVIEW;
+use crate::{limits::TURN_REVIEW, written_tables::hides_rows};
 
 /// The searcher's XID or 0, and a number that is unique in this process.
 pub(crate) type SearchId = (u64, u64);
@@ -33,7 +33,10 @@ pub(crate) struct Search {
     /// Those that it still waits for.
     pub(crate) writers: Vec<Xid>,
     pub(crate) until_undone: bool,
+    pub(crate) until_visible: bool,
     pub(crate) holds_local_locks: bool,
+    /// The database's process for an ordinary searcher, or 0.
+    pub(crate) pid: u32,
     pub(crate) since: Timestamp,
     pub(crate) place: Option<Place>,
     /// It waits only for the searches ahead of it.
@@ -71,9 +74,12 @@ enum Progress {
     Undone,
 }
 
-fn progress(transaction: &Transaction, resource: &Resource) -> Progress {
+fn progress(transaction: &Transaction, resource: &Resource, is_hidden: bool) -> Progress {
     let mut branches = transaction.branches().iter();
     match (transaction.decision(), transaction.status()) {
+        (Some(Decision::RollBack), _) if is_hidden => Progress::Undone,
+        _ if is_hidden && hides_rows(transaction, resource) => Progress::Undecided,
+        _ if is_hidden => Progress::Committed,
         (None, _) => Progress::Undecided,
         (Some(Decision::Commit), _) => Progress::Committed,
         _ if branches.all(|it| it.resource() != resource || it.row_locks() == 0) => {
@@ -122,24 +128,26 @@ impl Searches {
         (stage, now): (Stage, Timestamp),
     ) -> Result<AwaitedWriters, Duration> {
         let mut search = self.waiting.remove(&id).ok_or(TURN_REVIEW)?;
+        let is_hidden = search.until_visible;
         let progress_of = |writer, resource: &Resource| match view.state.transaction(writer) {
-            Some(transaction) => progress(transaction, resource),
+            Some(transaction) => progress(transaction, resource, is_hidden),
             None if was_undone(writer) => Progress::Undone,
             None => Progress::Committed,
         };
         let searcher = Xid::new(id.0);
         let (mut must_end, mut explored) = (self.obstructing.remove(&id), BTreeSet::new());
+        let own = (searcher, (&search.resource, search.pid));
         let outcome = &mut search.outcome;
         (outcome.undecided, outcome.rolling_back) = (Vec::new(), Vec::new());
         search.writers.retain(|&writer| {
             let progress = progress_of(writer, &search.resource);
-            let mut is_in_cycle =
-                |searcher| self.reaches(writer, searcher, (view, turns), &mut explored);
+            let mut is_in_cycle = || {
+                (searcher.is_some() || search.pid != 0)
+                    && self.reaches(writer, own, (view, turns), &mut explored)
+            };
             let (list, goes_on) = match progress {
                 Progress::Committed => return false,
-                Progress::Undecided if searcher.is_some_and(&mut is_in_cycle) => {
-                    (&mut outcome.in_cycle, false)
-                }
+                Progress::Undecided if is_in_cycle() => (&mut outcome.in_cycle, false),
                 Progress::Undecided => (&mut outcome.undecided, true),
                 Progress::RollingBack | Progress::Stuck => (&mut outcome.rolling_back, true),
                 Progress::Undone => (&mut outcome.undone, false),
@@ -177,38 +185,49 @@ impl Searches {
         Err(delay.min(TURN_REVIEW))
     }
 
-    /// Whether `writer` waits for `searcher`, directly or not. `explored` has those known not to.
+    /// Whether `writer` waits for the searcher or its `session`, directly or not. `explored` has those
+    /// known not to.
     fn reaches(
         &self,
         writer: Xid,
-        searcher: Xid,
+        (searcher, session): (Option<Xid>, (&Resource, u32)),
         (view, turns): (&View<'_>, &Turns),
         explored: &mut BTreeSet<Xid>,
     ) -> bool {
         let (mut open, mut seen) = (vec![writer], BTreeSet::new());
         while let Some(xid) = open.pop() {
-            if xid == searcher {
+            if Some(xid) == searcher {
                 return true;
             }
-            if !explored.contains(&xid) && seen.insert(xid) {
-                open.extend(self.of(xid).flat_map(|search| &search.writers));
-                open.extend(turns.ahead_of(xid).chain(view.waits_for(xid)));
+            if explored.contains(&xid) || !seen.insert(xid) {
+                continue;
+            }
+            open.extend(self.of(xid.get()).flat_map(|search| &search.writers));
+            open.extend(turns.ahead_of(xid).chain(view.waits_for(xid)));
+            for report in view.databases {
+                for plain in report.plain_sessions_ahead_of(xid) {
+                    let ahead = (&report.resource, plain.pid);
+                    if plain.pid != 0 && ahead == session {
+                        return true;
+                    }
+                    let searches = self.of(0).filter(|it| (&it.resource, it.pid) == ahead);
+                    open.extend(searches.flat_map(|search| &search.writers));
+                    open.extend(report.blockers(plain).filter_map(|it| Xid::new(it.xid)));
+                }
             }
         }
         explored.extend(seen);
         false
     }
 
-    fn of(&self, searcher: Xid) -> impl Iterator<Item = &Search> {
-        let own = self
-            .waiting
-            .range((searcher.get(), 0)..=(searcher.get(), u64::MAX));
+    fn of(&self, searcher: u64) -> impl Iterator<Item = &Search> {
+        let own = self.waiting.range((searcher, 0)..=(searcher, u64::MAX));
         own.map(|(_, search)| search)
     }
 
     /// The resource in which a transaction's search waits, and a writer that it waits for.
     pub(super) fn first_wait(&self, xid: Xid) -> Option<(Resource, u64)> {
-        let search = self.of(xid).next()?;
+        let search = self.of(xid.get()).next()?;
         Some((Arc::clone(&search.resource), search.writers.first()?.get()))
     }
 

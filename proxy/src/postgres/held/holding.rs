@@ -4,6 +4,7 @@
 use std::{
     ops::{Deref, DerefMut},
     sync::Arc,
+    time::Instant,
 };
 
 use accede_proto::Xid;
@@ -19,12 +20,14 @@ use tokio::{
 
 use super::link::Link;
 use crate::{
+    clock,
     limits::{CLAIM_POLL, KEPT_BYTES},
     postgres::pipe::release_if_large,
 };
 
 pub(super) struct Holding {
     pub(super) xid: Xid,
+    pub(super) began: Instant,
     /// Present while the stage is [`Stage::Open`]. Its lock is the turn, granted in order.
     pub(super) session: Arc<Mutex<Option<Branch<Link>>>>,
     state: watch::Sender<State>,
@@ -66,6 +69,7 @@ impl Holding {
     pub(super) fn new(xid: Xid) -> Self {
         Self {
             xid,
+            began: clock::now(),
             session: Arc::default(),
             state: watch::Sender::default(),
         }

@@ -1,5 +1,7 @@
 //! Gives one client's connection its sockets and its turns on held sessions.
 
+mod searches;
+
 use std::{
     future::{pending, poll_fn},
     pin::Pin,
@@ -46,6 +48,10 @@ pub(super) struct ClientHost<'a> {
     is_peer: bool,
     startup: &'a [u8],
     user: &'a [u8],
+    /// The same as text.
+    role: Arc<str>,
+    /// The process of the client's own session.
+    own_pid: u32,
     is_own_database: bool,
     writer: Writer,
     cancelable: Option<Cancelable<'a>>,
@@ -70,6 +76,8 @@ impl<'a> ClientHost<'a> {
             is_peer,
             startup,
             user,
+            role: String::from_utf8_lossy(user).into(),
+            own_pid: 0,
             is_own_database: database == shared.upstream.database().as_bytes(),
             cancelable: None,
             holding: None,
@@ -262,6 +270,7 @@ impl Host for ClientHost<'_> {
     }
 
     fn set_cancel_key(&mut self, key: &[u8]) {
+        self.own_pid = key.first_chunk().map_or(0, |pid| u32::from_be_bytes(*pid));
         self.cancelable = Some(self.shared.clients.cancels.register(key));
     }
 

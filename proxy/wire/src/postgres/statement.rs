@@ -169,6 +169,11 @@ pub trait Rules {
         scope.xid().is_some()
     }
 
+    /// Whether their statements may have to [wait](Self::before_statement).
+    fn follows(&self, scope: Scope) -> bool {
+        self.checks(scope)
+    }
+
     /// Whether writes in [`Scope::Plain`] are refused. Transactions then [`enter`](Self::enter) that
     /// scope like any other.
     fn requires_xid(&self) -> bool {
@@ -187,7 +192,7 @@ pub trait Rules {
     fn note_refused_write(&self, _error: &ErrorResponse) {}
 
     /// Precedes each statement that may read or write rows in a scope that the proxy
-    /// [`checks`](Self::checks).
+    /// [`follows`](Self::follows).
     fn before_statement(&self, _xid: Option<Xid>, _statement: Upcoming<'_>) -> Start {
         Start::Now
     }

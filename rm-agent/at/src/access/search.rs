@@ -3,16 +3,22 @@
 //! Whatever is not understood is left out of the conditions. So a row that matters always meets them, and
 //! a row that meets them may still not matter.
 
+mod changes;
 mod conditions;
 mod probe;
 mod queries;
+mod sought;
 #[cfg(test)]
 mod tests;
 
 use std::collections::BTreeSet;
 
-pub use self::probe::{Column, Condition, Piece, Probe, Relation, Scan, Sort, Term};
 use self::queries::Query;
+pub use self::{
+    changes::{Change, Form},
+    probe::{Column, Condition, Piece, Probe, Relation, Scan, Sort, Term},
+    sought::{Known, Sought},
+};
 use super::{Syntax, Text};
 use crate::{skip_locked, statement::TableName, token::TokenKind};
 
@@ -41,6 +47,9 @@ const BUILT_IN: &str = "select from join on using where having by and or not in 
     then else union over filter values value conflict returning set array row cast count sum min max \
     avg now varchar numeric decimal char key index lateral is distinct if return";
 
+/// The length up to which the values of an INSERT are looked at.
+const MAX_KEPT_BYTES: usize = 64 * 1024;
+
 /// A kind of write, for which triggers can fire.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Event {
@@ -59,6 +68,8 @@ pub struct Mentions {
     pub called: BTreeSet<String>,
     /// It may search any table.
     pub is_opaque: bool,
+    /// The columns that a trigger may set in its row. The empty name stands for all.
+    pub assigned: BTreeSet<String>,
 }
 
 impl Mentions {
@@ -77,9 +88,11 @@ impl Mentions {
     /// dynamic SQL count, which nearly always writes an audit table.
     pub fn in_trigger(body: &str, syntax: Syntax) -> Self {
         let mut mentions = Self::in_body(body, syntax);
-        let has_query = Text::of(body, syntax).is_none_or(|text| {
+        let text = Text::of(body, syntax);
+        let has_query = text.as_ref().is_none_or(|text| {
             (text.indexes()).any(|index| text.is(index, &["select", "perform", "join", "using"]))
         });
+        mentions.assigned = text.map_or_else(|| [String::new()].into(), |it| it.assigned_to_new());
         mentions.searched.retain(|_| has_query);
         mentions.is_opaque = false;
         mentions
@@ -87,11 +100,14 @@ impl Mentions {
 
     /// Whether running it twice may differ from running it once.
     pub fn has_effects(&self) -> bool {
-        let has_effect = |name: &String| {
+        self.is_opaque || !self.written.is_empty() || self.calls_have_effects()
+    }
+
+    fn calls_have_effects(&self) -> bool {
+        self.called.iter().any(|name| {
             let name = name.to_lowercase();
             EFFECTS.iter().any(|effect| name.starts_with(effect))
-        };
-        self.is_opaque || !self.written.is_empty() || self.called.iter().any(has_effect)
+        })
     }
 
     pub fn opaque() -> Self {
@@ -154,6 +170,19 @@ impl Search {
         let places = text.searched_places().into_iter();
         let mut mentions = text.mentions(places.filter(|place| !parsed.contains(place)));
         mentions.searched.retain(|table| !is_skipped(table));
+        // On MySQL, an UPDATE or a DELETE may write any of its tables.
+        for query in queries
+            .iter()
+            .filter(|it| syntax == Syntax::MySql && it.sources.len() > 1)
+        {
+            let event = match () {
+                () if text.is(query.span.start, &["update"]) => Event::Update,
+                () if text.is(query.span.start, &["delete"]) => Event::Delete,
+                () => continue,
+            };
+            let tables = query.sources.iter().filter_map(|it| it.table.as_ref());
+            (mentions.written).extend(tables.map(|(_, table)| (table.name.clone(), event)));
+        }
         // The queries around one with SKIP LOCKED get its rows, but its own subqueries skip nothing.
         let mut is_inside = Vec::new();
         for query in queries.iter_mut().filter(|_| !skipped.is_empty()) {
@@ -172,6 +201,8 @@ impl Search {
             .indexes()
             .filter(|&it| text.is(it, &["select"]))
             .count();
+        let keeps_text =
+            !queries.is_empty() || !mentions.written.is_empty() && sql.len() <= MAX_KEPT_BYTES;
         Self {
             is_repeatable: is_query
                 && !takes_locks
@@ -185,13 +216,8 @@ impl Search {
             is_impatient: has(&["nowait"]),
             mentions,
             syntax,
-            // Only the conditions need the text, and a bulk INSERT has none.
-            sql: if queries.is_empty() { "" } else { sql }.into(),
-            tokens: if queries.is_empty() {
-                Vec::new()
-            } else {
-                text.tokens
-            },
+            sql: if keeps_text { sql } else { "" }.into(),
+            tokens: if keeps_text { text.tokens } else { Vec::new() },
             queries,
         }
     }
@@ -213,6 +239,14 @@ impl Search {
             syntax,
             tokens: Vec::new(),
             queries: Vec::new(),
+        }
+    }
+
+    fn text(&self) -> Text<'_> {
+        Text {
+            sql: &self.sql,
+            syntax: self.syntax,
+            tokens: self.tokens.clone(),
         }
     }
 
@@ -326,7 +360,7 @@ impl Text<'_> {
             called: (self.indexes().filter(is_call))
                 .filter_map(|index| self.object_name(index))
                 .collect(),
-            is_opaque: false,
+            ..Mentions::default()
         }
     }
 

@@ -194,23 +194,10 @@ impl Literal {
         }
     }
 
-    /// The elements of one of PostgreSQL's arrays with one dimension.
     fn elements(&self, parameters: &[Parameter]) -> Vec<Parameter> {
-        /// The binary format begins with the dimensions, flags, type, length and lower bound.
-        const HEADER_BYTES: usize = 20;
-        match (self, self.value(parameters)) {
-            (Self::Array(elements), _) => elements.iter().map(|it| it.value(parameters)).collect(),
-            (_, Parameter::Binary(array)) => {
-                let values = array.get(HEADER_BYTES..).unwrap_or_default();
-                Parameter::list(values, |_| true)
-            }
-            (_, Parameter::Text(array)) => {
-                let array = String::from_utf8_lossy(&array);
-                let elements = array.trim_matches(['{', '}']).split(',');
-                let value = |text: &str| Parameter::Text(text.trim().trim_matches('"').into());
-                elements.map(value).collect()
-            }
-            (_, Parameter::Unknown) => Vec::new(),
+        match self {
+            Self::Array(elements) => elements.iter().map(|it| it.value(parameters)).collect(),
+            _ => self.value(parameters).elements(),
         }
     }
 }
@@ -241,14 +228,32 @@ impl Parameter {
         list
     }
 
-    fn bytes(&self) -> &[u8] {
+    /// The elements of one of PostgreSQL's arrays with one dimension.
+    pub fn elements(&self) -> Vec<Self> {
+        /// The binary format begins with the dimensions, flags, type, length and lower bound.
+        const HEADER_BYTES: usize = 20;
+        match self {
+            Self::Binary(array) => {
+                Self::list(array.get(HEADER_BYTES..).unwrap_or_default(), |_| true)
+            }
+            Self::Text(array) => {
+                let array = String::from_utf8_lossy(array);
+                let elements = array.trim_matches(['{', '}']).split(',');
+                let value = |text: &str| Self::Text(text.trim().trim_matches('"').into());
+                elements.map(value).collect()
+            }
+            Self::Unknown => Vec::new(),
+        }
+    }
+
+    pub fn bytes(&self) -> &[u8] {
         match self {
             Self::Text(bytes) | Self::Binary(bytes) => bytes,
             Self::Unknown => &[],
         }
     }
 
-    fn integer(&self) -> Option<i128> {
+    pub fn integer(&self) -> Option<i128> {
         match self {
             Self::Binary(bytes) if matches!(bytes.len(), 2 | 4 | 8) => {
                 let sign = i128::from(bytes[0].cast_signed());
@@ -273,7 +278,7 @@ impl Parameter {
         }
     }
 
-    fn uuid(&self) -> Option<u128> {
+    pub fn uuid(&self) -> Option<u128> {
         if let Self::Binary(bytes) = self
             && let Ok(bytes) = bytes[..].try_into()
         {

@@ -56,6 +56,20 @@ impl SessionRegistrar {
         }
     }
 
+    pub(super) async fn send_report(
+        &self,
+        report: RequestBody,
+        patience: Duration,
+    ) -> Result<(), Refused> {
+        let session = self.session.borrow().clone();
+        let session = session.expect("a held branch has registered over the session");
+        match session.call(report, Call::idempotent(patience)).await {
+            Ok(EventBody::Accepted(_)) => Ok(()),
+            Ok(other) => Err(unexpected(&other)),
+            Err(error) => Err(refused(&error)),
+        }
+    }
+
     pub(super) async fn wait_for_writers(
         &self,
         request: AwaitWriters,

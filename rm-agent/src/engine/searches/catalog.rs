@@ -7,6 +7,8 @@
 //! | `table` | the schema and the name under which the rows are recorded |
 //! | `column` | its name, its [sort](Sort), and the signature of its type |
 //! | `key` | a column of the primary key |
+//! | `position` | a column, and a number by which the columns are in order |
+//! | `references` | a column, and the table to whose primary key it refers |
 //! | `policies` | whether they hide rows from the agent |
 //! | `reads` | SQL that runs when the name is used, or NULL if that is unknown |
 //! | `insert`, `update`, `delete` | SQL that such a write triggers |
@@ -57,6 +59,7 @@ fn sort(name: &str) -> Sort {
 impl Object {
     fn of(facts: Vec<[Option<String>; 4]>, syntax: Syntax) -> Self {
         let (mut object, mut table) = (Self::default(), Relation::default());
+        let mut positions = Vec::new();
         for [kind, first, second, third] in facts {
             let (is_known, first) = (first.is_some(), first.unwrap_or_default());
             let (second, third) = (second.unwrap_or_default(), third.unwrap_or_default());
@@ -84,6 +87,8 @@ impl Object {
                     }),
                 },
                 "key" => table.key.push(first),
+                "position" => positions.push((second.parse::<u32>().ok(), first)),
+                "references" => table.references.push((first, second)),
                 "policies" => {
                     (table.has_policies, table.hides_rows) =
                         (true, table.hides_rows || first == "true")
@@ -94,6 +99,11 @@ impl Object {
                 _ if is_known => object.reads.push(Mentions::in_body(&first, syntax)),
                 _ => object.reads.push(Mentions::opaque()),
             }
+        }
+        // Namesakes may have their columns in different orders.
+        if positions.len() == table.columns.len() {
+            positions.sort();
+            table.order = positions.into_iter().map(|(_, name)| name).collect();
         }
         object.recorded_as.sort();
         object.recorded_as.dedup();

@@ -32,7 +32,8 @@ impl Choices {
         let normal_form = |term: &Term| match term {
             Term::Literal(literal) => literal.normal_form(sort),
             Term::Parameter(number) => parameters.get(number.checked_sub(1)?)?.normal_form(sort),
-            Term::Unknown => None,
+            // The type of such a value may differ from the column's.
+            Term::Cast(..) | Term::Element(_) | Term::Null | Term::Unknown => None,
         };
         let values = Vec::from_iter(condition.choices.as_ref()?.iter().map(normal_form));
         Some(Self {

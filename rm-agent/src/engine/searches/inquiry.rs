@@ -286,7 +286,7 @@ impl<DB: Dialect> Inquiry<DB> {
             && self.plan.is_repeatable
             && self.runs < limits::SEARCH_ATTEMPTS;
         if keeps_snapshot && matches!(self.fallback, Fallback::Depend(_)) && self.plan.is_query() {
-            self.waiting.end_patience();
+            self.waiting.set_patience(Duration::ZERO);
         }
         let verdict = Box::pin(self.judge(view, window, may_repeat)).await;
         self.unless_tolerated(verdict, Verdict::Undecided)
@@ -389,10 +389,9 @@ impl<DB: Dialect> Inquiry<DB> {
                 .map(|writer| writer.as_u64())
                 .collect(),
             table: matches.table.clone(),
-            wait_limit_ms: 0,
             until_undone,
             holds_local_locks: view.holds_locks,
-            place: None,
+            ..AwaitWriters::default()
         }
     }
 

@@ -12,7 +12,7 @@ use crate::{
     at::{
         access::{
             Syntax,
-            search::{Mentions, Relation, Scan, Search},
+            search::{Change, Event, Mentions, Relation, Scan, Search, Sought},
         },
         statement::TableName,
     },
@@ -43,12 +43,41 @@ pub(crate) struct Plan {
     pub(crate) tables: Vec<String>,
     /// The same for the tables that it may write.
     pub(super) written: BTreeSet<String>,
+    /// Each table that it may write and how, and whether its own text says so.
+    pub(super) events: BTreeSet<(String, Event, bool)>,
+    /// The only table that its own text writes.
+    target: Option<Arc<Object>>,
+    described: OnceLock<Described>,
+    pub(super) calls_routines: bool,
     pub(crate) is_repeatable: bool,
     /// Row locks cover its only scan, whether it finds its rows or not, because it names them by key.
     pub(super) is_covered_by_locks: bool,
 }
 
+/// A statement's rows by their values.
+#[derive(Debug)]
+pub(super) struct Described {
+    pub(super) sought: Vec<Sought>,
+    /// The table that its own text writes and the changes there, if they are evident.
+    pub(super) changes: Option<(String, Vec<Change>)>,
+}
+
 impl Plan {
+    pub(super) fn described(&self) -> &Described {
+        let changes = || {
+            let target = self.target.as_ref()?;
+            let (table, triggers) = (target.table.as_ref()?, target.triggers.iter());
+            let is_fired = |event| self.search.mentions.written.iter().any(|it| it.1 == event);
+            let triggers = triggers.filter(|it| is_fired(it.0)).map(|it| &it.1);
+            let changes = self.search.changes((table, triggers), self.scans())?;
+            Some((table.name.to_ascii_lowercase(), changes))
+        };
+        self.described.get_or_init(|| Described {
+            sought: self.search.sought(self.scans()),
+            changes: changes(),
+        })
+    }
+
     pub(super) fn scans(&self) -> &[Scan] {
         (self.scans).get_or_init(|| self.search.scans(|name| self.relations.get(name)))
     }
@@ -69,11 +98,17 @@ impl Plan {
 
 type Objects = HashMap<Name, Arc<Object>>;
 
+fn unqualified(table: &str) -> Name {
+    let (schema, name) = (None, table.to_owned());
+    Name::Relation(TableName { schema, name })
+}
+
 /// What a statement reaches beyond the tables that its conditions narrow down.
 #[derive(Default)]
 struct Reach {
     whole: BTreeSet<String>,
     written: BTreeSet<String>,
+    events: BTreeSet<(String, Event, bool)>,
     is_opaque: bool,
     has_effects: bool,
     /// The names that must be looked up before the rest is known.
@@ -108,10 +143,12 @@ impl Reach {
                 }
             }
             for (name, event) in &mentions.written {
-                let (schema, name) = (None, name.clone());
-                if let Some(object) =
-                    reach.object(objects, Name::Relation(TableName { schema, name }))
-                {
+                if let Some(object) = reach.object(objects, unqualified(name)) {
+                    // The table may be newer than the cached facts.
+                    let own = object.recorded_as.is_empty().then_some(name);
+                    let is_own_text = std::ptr::eq(mentions, &search.mentions);
+                    let tables = object.recorded_as.iter().chain(own);
+                    (reach.events).extend(tables.map(|it| (it.clone(), *event, is_own_text)));
                     reach
                         .written
                         .extend(object.recorded_as.iter().map(|it| it.to_ascii_lowercase()));
@@ -226,7 +263,16 @@ impl<DB: Dialect> AtPool<DB> {
             Some((name.clone(), Arc::clone(object.table.as_ref()?)))
         };
         reach.written.extend(reach.is_opaque.then(String::new));
+        let mentions = &search.mentions;
+        let is_routine = |name: &String| {
+            (objects.get(&Name::Routine(name.clone()))).is_none_or(|it| !it.reads.is_empty())
+        };
         let mut plan = Plan {
+            target: (mentions.written.first())
+                .and_then(|it| objects.get(&unqualified(&it.0)).cloned()),
+            calls_routines: mentions.called.iter().any(is_routine),
+            events: reach.events,
+            described: OnceLock::new(),
             relations: search.tables().filter_map(relation).collect(),
             is_repeatable: search.is_repeatable && !reach.has_effects,
             search,

@@ -49,9 +49,9 @@ impl Waiting {
         left.min(limits::SEARCH_PATIENCE)
     }
 
-    /// From now on, it only asks how far the writers have got.
-    pub(super) fn end_patience(&mut self) {
-        self.patience = Duration::ZERO;
+    /// Without any, it only asks how far the writers have got.
+    pub(super) fn set_patience(&mut self, patience: Duration) {
+        self.patience = patience;
     }
 
     /// Waits while the patience lasts, and returns the writers that have not committed. A statement that
@@ -101,7 +101,7 @@ impl Waiting {
         let millis = |time: Duration| u32::try_from(time.as_millis()).unwrap_or(u32::MAX);
         let place = (request.until_undone && !limit.is_zero()).then(|| Place {
             age_ms: millis(self.elapsed()),
-            is_last_wait: self.patience <= limits::SEARCH_PATIENCE,
+            is_last_wait: self.patience <= limits::SEARCH_PATIENCE && !request.until_visible,
         });
         let request = AwaitWriters {
             wait_limit_ms: millis(limit),

@@ -38,7 +38,7 @@ type Listing = BTreeMap<RecordId, Option<Instant>>;
 const ROUNDING: Duration = Duration::from_millis(2);
 
 impl<DB: Dialect> AtPool<DB> {
-    fn quiet_tables(&self) -> &QuietTables {
+    pub(super) fn quiet_tables(&self) -> &QuietTables {
         let tables = self.registrar().quiet_tables();
         tables.expect("only called if searches are guarded")
     }
@@ -56,7 +56,11 @@ impl<DB: Dialect> AtPool<DB> {
             let pool = self.clone();
             tokio::spawn(async move {
                 let watched = pool.quiet_tables().in_use(pool.resource());
-                pool.ask_writers(Vec::new(), watched, Duration::ZERO).await;
+                let question = AskWriters {
+                    watched,
+                    ..AskWriters::default()
+                };
+                pool.ask_writers(question, Duration::ZERO).await;
                 drop(renewal);
             });
         }
@@ -75,22 +79,21 @@ impl<DB: Dialect> AtPool<DB> {
     }
 
     /// Returns the response, and when the question was sent.
-    async fn ask_writers(
+    pub(super) async fn ask_writers(
         &self,
-        tables: Vec<String>,
-        watched: Vec<String>,
+        question: AskWriters,
         within: Duration,
     ) -> Option<(Writers, Instant)> {
         let (resource, paused_until) = (self.resource(), &self.searches().paused_until);
         if paused_until.lock().is_some_and(|end| clock::now() < end) {
             return None;
         }
+        let watched = question.watched.clone();
         self.quiet_tables().watch(resource, &watched);
         let question = AskWriters {
             resource: resource.to_owned(),
-            tables,
             undone_within_us: u64::try_from(within.as_micros()).unwrap_or(u64::MAX),
-            watched: watched.clone(),
+            ..question
         };
         let asked = clock::now();
         let Ok(answer) =
@@ -108,9 +111,12 @@ impl<DB: Dialect> AtPool<DB> {
 
     async fn list_at_coordinator(&self, tables: &[String], window: Window) -> Option<Listing> {
         let within = clock::now() - window.from + limits::WRITERS_PATIENCE;
-        let (answer, asked) = self
-            .ask_writers(tables.to_vec(), tables.to_vec(), within)
-            .await?;
+        let question = AskWriters {
+            tables: tables.to_vec(),
+            watched: tables.to_vec(),
+            ..AskWriters::default()
+        };
+        let (answer, asked) = self.ask_writers(question, within).await?;
         // The coordinator has answered at some time between `asked` and now.
         let now = clock::now();
         if Duration::from_micros(answer.remembered_us) < now - window.from && window.from < asked {

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use accede_proto::v1::RowSet;
 use futures_util::TryStreamExt as _;
 
 use super::{AtConnection, State, fail_with, statement::Statement};
@@ -17,32 +18,64 @@ use crate::{
     limits,
 };
 
+impl<DB: Dialect> Statement<DB> {
+    fn search_text(&self) -> Text<'_> {
+        Text {
+            sql: Some(self.sql.as_str()),
+            is_prepared: self.has_arguments(),
+            role: None,
+        }
+    }
+
+    fn values(&self) -> Values<DB> {
+        Values::Bound(self.has_arguments().then(|| self.arguments()))
+    }
+}
+
 impl<DB: Dialect> AtPool<DB> {
+    /// The current task as a searcher, unless its statements do not wait.
+    fn searcher(&self, kind: Kind) -> Option<Searcher> {
+        let wait_limit = kind.lock_wait_limit(self.lock_wait());
+        let waits = !matches!(kind, Kind::Plain | Kind::ReadOnly) && self.guards_searches();
+        waits.then(|| Searcher {
+            kind,
+            wait_limit: wait_limit.saturating_sub(limits::LOCK_WAIT_MARGIN),
+            reader: Reader::of_task(),
+        })
+    }
+
+    /// Precedes a statement of an XA transaction, and returns the rows that it may change.
+    pub(crate) async fn search_in_xa(
+        &self,
+        statement: &Statement<DB>,
+        kind: Kind,
+    ) -> Result<Vec<RowSet>, Error> {
+        let Some(searcher) = self.searcher(kind) else {
+            return Ok(Vec::new());
+        };
+        let plan = self.search_plan(statement.search_text()).await;
+        let footprint = plan.footprint(&statement.values());
+        self.before_xa_statement(&footprint, &searcher).await?;
+        Ok(footprint.changed)
+    }
+
     async fn inquire(
         &self,
         statement: &Statement<DB>,
         searcher: Searcher,
     ) -> (Arc<Plan>, Option<Inquiry<DB>>) {
-        let text = Text {
-            sql: Some(statement.sql.as_str()),
-            is_prepared: statement.has_arguments(),
-            role: None,
-        };
-        let plan = self.search_plan(text).await;
-        let values = || Values::Bound(statement.has_arguments().then(|| statement.arguments()));
+        let plan = self.search_plan(statement.search_text()).await;
+        let values = || statement.values();
         let inquiry = Inquiry::new((self, &plan), values, searcher);
         (plan, inquiry)
     }
 
     /// Runs a query that needs no local transaction.
     pub(crate) fn fetch_searching(&self, statement: Statement<DB>, kind: Kind) -> Steps<'_, DB> {
-        if matches!(kind, Kind::Plain | Kind::ReadOnly) || !self.guards_searches() {
+        let Some(searcher) = self.searcher(kind) else {
             return self.fetch_direct(statement);
-        }
+        };
         Box::pin(sqlx_core::try_stream! {
-            let wait_limit = kind.lock_wait_limit(self.lock_wait());
-            let wait_limit = wait_limit.saturating_sub(limits::LOCK_WAIT_MARGIN);
-            let searcher = Searcher { kind, wait_limit, reader: Reader::of_task() };
             let (_, mut inquiry) = self.inquire(&statement, searcher).await;
             let basis = &mut Basis::default();
             if let Some(inquiry) = &mut inquiry {

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use accede_proto::Xid;
+use accede_proto::{Xid, rows::Changes};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use sqlx::Either;
 
@@ -102,6 +102,9 @@ pub struct XaConnection<DB: Concurrent> {
     state: State,
     /// `None` outside a global transaction.
     pub(crate) branch: Option<Branch<DB>>,
+    kind: Kind,
+    /// The rows that the branch's statements may have changed.
+    changes: Changes,
     /// A statement has written, or may have done so.
     has_written: bool,
     retryable: bool,
@@ -140,6 +143,8 @@ impl<DB: Concurrent> XaConnection<DB> {
             pooled,
             state: State::Idle,
             branch,
+            kind,
+            changes: Changes::default(),
             has_written: false,
             retryable: false,
             only_reads: matches!(kind, Kind::ReadOnly),
@@ -195,7 +200,11 @@ impl<DB: Concurrent> XaConnection<DB> {
         {
             let locks = RowLocks::default();
             let prepare = DB::prepare_xa(&self.at, &mut self.pooled, xid, &branch, locks);
-            return Ok(prepare.await.inspect(|()| self.writes.note_registered())?);
+            prepare.await?;
+            self.writes.note_registered();
+            let changes = std::mem::take(&mut self.changes);
+            self.at.report_xa_branch(xid, changes).await;
+            return Ok(());
         }
         let commit = DB::commit_unwritten(&mut self.pooled);
         DB::send(self.pooled.get(), commit).await?;
@@ -247,6 +256,11 @@ impl<DB: Concurrent> XaConnection<DB> {
             self.writes.note_savepoint(command);
         } else if seen.writes != Writes::No {
             self.writes.begin_work()?;
+        }
+        if matches!(self.state, State::Idle | State::Open) && savepoint.is_none() {
+            let searched = Box::pin(self.at.search_in_xa(&statement, self.kind)).await;
+            let changed = searched.inspect_err(|error| self.retryable = error.is_retryable())?;
+            self.changes.extend(changed);
         }
         self.pooled.note_interruption(&self.state);
         let recovers = matches!(self.state, State::Busy | State::Broken(_));

@@ -75,7 +75,11 @@ impl<'a> Local<'a> {
     ) -> Result<(), Error> {
         if let (Mode::Xa, Some(xid)) = (self.proxied.mode, self.branch.xid) {
             let prepared = self.prepare(connection, xid).await;
-            return prepared.map_err(|error| xa::explain(error, self.proxied.pool.resource()));
+            let pool = &self.proxied.pool;
+            prepared.map_err(|error| xa::explain(error, pool.resource()))?;
+            pool.report_xa_branch(xid, std::mem::take(&mut self.open.hidden))
+                .await;
+            return Ok(());
         }
         if let Some(xid) = self.branch.xid
             && let Some(forecast) = connection

@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 use bytes::Bytes;
 use sqlx::Postgres;
 
-use super::{Proxied, Sent, Tracker};
+use super::{Proxied, Sent, Tracker, xa_searches::XaSearch};
 use crate::{
     at::access::Syntax,
     clock,
@@ -24,7 +24,8 @@ use crate::{
 pub(super) struct Inquiries {
     /// The role with which the client has logged in.
     pub(super) role: Arc<str>,
-    reader: Reader,
+    pub(super) reader: Reader,
+    pub(super) xa_search: Option<XaSearch>,
     view: View,
     /// The transaction of `view` has ended.
     has_ended: bool,

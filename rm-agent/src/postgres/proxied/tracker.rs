@@ -3,12 +3,15 @@
 
 use std::{collections::BTreeSet, sync::Arc, time::Instant};
 
-use accede_proto::Xid;
+use accede_proto::{
+    Xid,
+    rows::{Changes, Footprint},
+};
 use parking_lot::Mutex;
 use sqlx::Postgres;
 
 use super::{
-    Local, Proxied,
+    Local, Mode, Proxied,
     collisions::fingerprint,
     inquiries::{Inquiries, relayed},
 };
@@ -27,7 +30,7 @@ use crate::{
             Basis, Snapshot,
             sources::{Locks, Source, Sources},
         },
-        searches::{Inquiry, Plan, Relayed},
+        searches::{Inquiry, Plan, Relayed, Searcher},
         transaction::turns::{LocalTurns, Savepoint, Upcoming},
         xa::Ending,
     },
@@ -102,6 +105,8 @@ pub(super) struct Open {
     /// A migration that has yet to wait.
     due: Option<Migration>,
     pub(super) migrating: Option<Migrating>,
+    /// The rows that its statements may have changed, in XA mode.
+    pub(super) hidden: Changes,
 }
 
 /// A statement that has returned rows which it locked.
@@ -154,6 +159,9 @@ impl Tracker {
 
     /// Precedes each statement that may read or write rows.
     pub fn before(&self, proxied: &Proxied, sent: Sent<'_>) -> Start {
+        if proxied.mode == Mode::Xa {
+            return self.before_in_xa(proxied, sent);
+        }
         let access = proxied.access(sent);
         let mut open = self.open.lock();
         if std::mem::replace(&mut open.xid, sent.xid) != sent.xid {
@@ -205,6 +213,9 @@ impl Tracker {
     /// # Errors
     /// If its global transaction has ended, or is the victim of a deadlock.
     pub async fn wait(&self, proxied: &Proxied) -> Result<(), Error> {
+        if proxied.mode == Mode::Xa {
+            return self.wait_in_xa(proxied).await;
+        }
         let (xid, deferred, due) = {
             let mut open = self.open.lock();
             (open.xid, open.deferred.take(), open.due.take())
@@ -261,6 +272,12 @@ impl Tracker {
         let turns = std::mem::take(&mut self.open.lock().turns);
         Waiting(self, turns).1.wait().await?;
         self.wait_in_advance().await
+    }
+
+    pub(super) fn note_changes(&self, searcher: &Searcher, footprint: Footprint) {
+        if searcher.kind.xid().is_some() {
+            self.open.lock().hidden.extend(footprint.changed);
+        }
     }
 
     pub(super) fn note_undecided(&self, inquiry: &Inquiry<Postgres>) {

@@ -132,6 +132,8 @@ impl<'a> ModelHost<'a> {
     }
 }
 
+impl accede_proxy_wire::postgres::held::Searches for ModelHost<'_> {}
+
 impl<'a> Host for ModelHost<'a> {
     type Link = Link;
     type Turn = Turn<'a>;

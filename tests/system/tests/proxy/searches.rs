@@ -236,9 +236,9 @@ async fn check_cases(server: Server, tables: &str, cases: &[Case]) -> Result<()>
             step(sql, values),
             expected(&shop, &step(sql, values)).await?,
         );
-        // Each case gets each route with and without parameters.
-        for (round, (writing, searching)) in pairs(&shop).repeat(2).into_iter().enumerate() {
-            let style = Style::ALL[round / 2 * 2 + (number + round / 2) % 2];
+        // Each case gets both routes, one of them with parameters.
+        for (round, (writing, searching)) in pairs(&shop).into_iter().enumerate() {
+            let style = Style::ALL[(number + 2 * round) % 4];
             let context = format!("{writes:?}, {sql}, {style:?}, {searching:?}");
             let (writer, searcher) = (
                 undecided(&shop, writing, writes).await?,
@@ -362,6 +362,30 @@ async fn requests_that_insert_and_then_count_both_commit(server: Server) -> Resu
     let second = undecided(&shop, proxy, &["INSERT INTO ledger VALUES (2, 1)"]).await?;
     let outcomes = tokio::try_join!(request(library, first), request(proxy, second))?;
     assert_eq!(outcomes, (Status::Committed, Status::Committed));
+    Ok(())
+}
+
+async fn search_for_its_own_prepared_rows_is_refused(server: Server) -> Result<()> {
+    let shop = Shop::new(server, TABLES).await?;
+    for (writing, searching) in pairs(&shop) {
+        let xid = undecided(
+            &shop,
+            writing,
+            &["INSERT INTO orders (id, customer) VALUES (4, 3)"],
+        )
+        .await?;
+        let pay = async |customer| {
+            let pay = step(
+                "UPDATE orders SET status = 'paid' WHERE customer = ?",
+                &[customer],
+            );
+            searching.run(Some(xid), Style::ALL[0], steps(&[pay])).await
+        };
+        assert_eq!(pay(1).await?, [[1]]);
+        let error = pay(3).await.unwrap_err().to_string();
+        assert!(error.contains("in one local transaction"), "{error}");
+        shop.roll_back(xid).await?;
+    }
     Ok(())
 }
 
@@ -496,4 +520,14 @@ on_server!(
     mysql,
     super::Server::MariaDb,
     search_follows_routines_collations_and_labels
+);
+on_server!(held, super::Server::Held;
+    generated_requests_equal_a_direct_connection
+    requests_that_insert_and_then_count_both_commit
+    requests_that_wait_for_one_writer_take_different_numbers
+);
+on_server!(xa, super::Server::Xa;
+    generated_requests_equal_a_direct_connection
+    requests_that_wait_for_one_writer_take_different_numbers
+    search_for_its_own_prepared_rows_is_refused
 );

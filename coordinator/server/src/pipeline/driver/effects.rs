@@ -19,12 +19,14 @@ impl Driver {
             Effect::DropOrder { xid, branch } => {
                 self.context.orders.drop_order(xid, branch);
                 self.context.callbacks.drop_order(xid, branch);
+                self.settle_hidden_rows(xid);
                 self.context.held_completions.notify(xid);
             }
             Effect::Answer { waiter, reply } => self.waiters.answer(waiter, &reply),
             Effect::Decided { xid, decision } => self.decided(xid, decision),
             Effect::Ended { xid, decision } => {
                 tracing::debug!(%xid, ?decision, "transaction ended");
+                self.settle_hidden_rows(xid);
                 self.end_turns(xid, decision);
                 self.context.callbacks.ended(xid);
                 self.context.completions.notify(xid);
@@ -87,7 +89,16 @@ impl Driver {
         }
     }
 
+    fn settle_hidden_rows(&self, xid: Xid) {
+        let (context, tables) = (&self.context, &self.context.written_tables);
+        if tables.has_hidden_rows(xid) {
+            tables.settle_hidden(&context.state.read(), xid, crate::clock::now());
+            context.lock_waits.wake_searches(xid);
+        }
+    }
+
     fn decided(&self, xid: Xid, decision: Decision) {
+        self.settle_hidden_rows(xid);
         match decision {
             Decision::Commit => {
                 self.context.metrics.decided(decision, None);
@@ -119,6 +130,7 @@ impl Driver {
     }
 
     fn stuck(&self, xid: Xid, branch: BranchId) {
+        self.settle_hidden_rows(xid);
         self.end_turns(xid, Decision::RollBack);
         self.context.metrics.stuck.increment(1);
         self.context.completions.notify(xid);

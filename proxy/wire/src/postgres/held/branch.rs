@@ -161,6 +161,11 @@ impl<L> Branch<L> {
         Some(self.transaction?.level)
     }
 
+    /// Whether the snapshot of an earlier local transaction is still in force.
+    pub(super) fn has_old_snapshot(&self) -> bool {
+        (self.transaction).is_some_and(|it| it.level > Isolation::ReadCommitted && it.has_committed)
+    }
+
     /// Records a BEGIN, which may follow the rollback of an earlier transaction.
     pub(super) fn begin(&mut self, now: Instant, level: Isolation) {
         self.transaction = Some(Transaction {

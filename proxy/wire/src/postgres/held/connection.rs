@@ -8,6 +8,7 @@
 //! | take the client's next message | [`messages`], then [`control`] or [`work`] |
 //! | choose the server | [`place`], and [`held`] for the savepoint on a held session |
 //! | wait for the writers of a read's rows | [`reads`], [`simple_reads`] |
+//! | wait for those of the rows that a statement would miss | [`searches`], [`lookups`] |
 //! | handle the server's response | [`exchange`], [`responses`] |
 //! | commit a local transaction | [`commit`] |
 //! | let another connection have the session | [`suspend`], [`claims`] |
@@ -22,6 +23,7 @@ mod exchange;
 mod held;
 mod local;
 mod login;
+mod lookups;
 mod losses;
 mod messages;
 mod own_session;
@@ -31,9 +33,11 @@ mod reads;
 mod responses;
 mod row_locks;
 mod scope;
+mod searches;
 mod send;
 mod servers;
 mod simple_reads;
+mod stale_reads;
 mod state;
 mod statements;
 mod suspend;
@@ -46,6 +50,7 @@ use self::{
     own_session::OwnSession,
     scope::ClientScope,
     servers::{Place, Servers},
+    stale_reads::StaleReads,
     statements::Statements,
 };
 use super::{Host, Options, Pipe, Server, locks::SessionLocks, settings::Settings};
@@ -91,6 +96,7 @@ pub struct Connection<'a, H: Host> {
     settings: Settings,
     statements: Statements,
     locks: SessionLocks,
+    stale_reads: StaleReads,
     local: Local,
     batch: Batch,
 }
@@ -126,6 +132,7 @@ impl<'a, H: Host> Connection<'a, H> {
             settings: Settings::new(&startup),
             statements: Statements::default(),
             locks: SessionLocks::default(),
+            stale_reads: StaleReads::default(),
             local: Local::default(),
             batch: Batch::default(),
         }

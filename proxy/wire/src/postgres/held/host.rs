@@ -9,11 +9,11 @@ use std::{
 use accede_proto::Xid;
 use bytes::Bytes;
 
-use super::{Branch, Catalog, Claim, Ended, Part, Pipe, Server, Undecided};
+use super::{Branch, Catalog, Claim, Ended, Part, Pipe, Searches, Server, Undecided};
 use crate::{ErrorResponse, loss::Loss};
 
 /// The surroundings of one client's [`Connection`](super::Connection).
-pub trait Host: Send {
+pub trait Host: Searches {
     /// A socket.
     type Link: Send;
     /// The exclusive use of a held session. Dropping it lets the next connection of the XID in, or

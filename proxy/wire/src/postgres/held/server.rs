@@ -57,6 +57,13 @@ pub(super) struct Prepared {
 }
 
 impl Prepared {
+    /// Its text without the `PREPARE name AS` by which it may have been made.
+    pub(super) fn query(&self) -> &[u8] {
+        let text = &self.sql.text;
+        let keyword = super::sql::word_position(text, "as").filter(|_| self.types.is_none());
+        &text[keyword.map_or(0, |at| at + "as".len())..]
+    }
+
     pub(super) fn new(sql: Arc<Sql>, types: Option<Bytes>) -> Arc<Self> {
         Arc::new(Self {
             sql,

@@ -239,6 +239,11 @@ impl Isolation {
 
 /// Whether a name occurs in a text as a whole word, in any case.
 pub(super) fn mentions(text: &[u8], name: &str) -> bool {
+    word_position(text, name).is_some()
+}
+
+/// Where it first does.
+pub(super) fn word_position(text: &[u8], name: &str) -> Option<usize> {
     let is_letter = |at: usize| {
         text.get(at)
             .is_some_and(|byte| byte.is_ascii_alphanumeric() || *byte == b'_')
@@ -248,5 +253,5 @@ pub(super) fn mentions(text: &[u8], name: &str) -> bool {
             && !is_letter(at.wrapping_sub(1))
             && !is_letter(at + name.len())
     };
-    text.windows(name.len().max(1)).enumerate().any(is_at)
+    text.windows(name.len().max(1)).enumerate().position(is_at)
 }

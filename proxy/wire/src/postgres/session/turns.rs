@@ -37,7 +37,7 @@ impl<R: Rules> Session<R> {
         if !matches!(tag, QUERY | BIND | FUNCTION_CALL) {
             return None;
         }
-        if !self.rules.checks(scope) || self.transaction.status == Status::Failed {
+        if !self.rules.follows(scope) || self.transaction.status == Status::Failed {
             self.transaction.has_unseen_work = true;
             return None;
         }

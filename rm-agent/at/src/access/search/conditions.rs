@@ -36,7 +36,6 @@ pub(super) struct Resolver<'a> {
     pub(super) text: Text<'a>,
     /// The table behind each source of each query, if it is known.
     pub(super) relations: Vec<Vec<Option<&'a Relation>>>,
-    /// The indexes of the tokens that are parameters.
     pub(super) parameters: Vec<usize>,
 }
 
@@ -78,16 +77,6 @@ impl Resolver<'_> {
         }
     }
 
-    /// The number of the parameter at `index`, starting at 1.
-    fn parameter(&self, index: usize) -> Option<usize> {
-        match self.text.syntax {
-            Syntax::Postgres => self.text.sql[self.text.tokens[index].span.clone()][1..]
-                .parse()
-                .ok(),
-            Syntax::MySql => Some(self.parameters.binary_search(&index).ok()? + 1),
-        }
-    }
-
     pub(super) fn resolve(&self, query: usize, span: Range<usize>) -> Option<Resolved> {
         let (text, mut pieces, mut index) = (&self.text, Vec::new(), span.start);
         let (mut first_end, mut sorts) = (span.start, Vec::new());
@@ -123,7 +112,7 @@ impl Resolver<'_> {
             if is_copied {
                 pieces.push(Piece::Text(spelling.to_owned()));
             } else if token.kind == TokenKind::Parameter {
-                pieces.push(Piece::Parameter(self.parameter(index)?));
+                pieces.push(Piece::Parameter(text.parameter(index, &self.parameters)?));
             } else {
                 let (start, end) = (index, text.name_end(index));
                 if is_type || token.kind == TokenKind::Text || text.is_symbol(end + 1, '(') {
@@ -181,39 +170,69 @@ impl Resolver<'_> {
             let (mut terms, mut from) = (Vec::new(), start + 2);
             let commas = (from..span.end).filter(|&it| text.is_symbol(it, ','));
             for end in commas.chain([span.end - 1]) {
-                terms.push(self.term(from..end)?);
+                terms.push(text.term(from..end, &self.parameters)?);
                 from = end + 1;
             }
             Some(terms)
         } else if !text.is_symbol(start, '=') {
             None
         } else if text.is(start + 1, &["any"]) && is_list(start + 2) {
-            (text.tokens[start + 3].kind == TokenKind::Parameter).then(|| vec![Term::Unknown])
+            // Only a cast may follow the array.
+            let is_cast = |it| {
+                ":[]".chars().any(|symbol| text.is_symbol(it, symbol))
+                    || text.is_symbol(it - 1, ':')
+            };
+            let is_alone = (start + 4..span.end - 1).all(is_cast);
+            let array = text
+                .parameter(start + 3, &self.parameters)
+                .filter(|_| is_alone)?;
+            Some(vec![Term::Element(array)])
         } else {
-            Some(vec![self.term(start + 1..span.end)?])
+            Some(vec![text.term(start + 1..span.end, &self.parameters)?])
+        }
+    }
+}
+
+impl Text<'_> {
+    /// The indexes of the tokens that are parameters.
+    pub(super) fn parameters(&self) -> Vec<usize> {
+        let is_parameter = |&index: &usize| self.tokens[index].kind == TokenKind::Parameter;
+        self.indexes().filter(is_parameter).collect()
+    }
+
+    /// The number of the parameter at `index`, starting at 1.
+    fn parameter(&self, index: usize, parameters: &[usize]) -> Option<usize> {
+        let position = parameters.binary_search(&index).ok()?;
+        match self.syntax {
+            Syntax::Postgres => self.sql[self.tokens[index].span.clone()][1..].parse().ok(),
+            Syntax::MySql => Some(position + 1),
         }
     }
 
     /// Reads a literal or a parameter, perhaps with a cast that leaves it as it is.
-    fn term(&self, span: Range<usize>) -> Option<Term> {
-        let (text, start) = (&self.text, span.start);
+    pub(super) fn term(&self, span: Range<usize>, parameters: &[usize]) -> Option<Term> {
+        let start = span.start;
+        let is_plain = |name| self.is(start + 3, &[name]);
         let has_plain_cast = span.len() == 4
-            && text.is_symbol(start + 1, ':')
-            && self.is_among(start + 3, PLAIN_TYPES);
-        let token = text
-            .tokens
-            .get(start)
-            .filter(|_| span.len() == 1 || has_plain_cast)?;
-        let spelling = &text.sql[token.span.clone()];
+            && self.is_symbol(start + 1, ':')
+            && PLAIN_TYPES.split(' ').any(is_plain);
+        let token = (self.tokens.get(start)).filter(|_| span.len() == 1 || has_plain_cast)?;
+        let spelling = &self.sql[token.span.clone()];
         let plain = spelling
             .strip_prefix('\'')
             .and_then(|it| it.strip_suffix('\''));
         let plain = plain.filter(|it| !it.contains(['\'', '\\']));
         let known = |value: &str| Term::Literal(Parameter::new(value.as_bytes(), false));
         match token.kind {
-            // The type of its value may differ from the column's.
-            TokenKind::Parameter if has_plain_cast => Some(Term::Unknown),
-            TokenKind::Parameter => Some(Term::Parameter(self.parameter(start)?)),
+            TokenKind::Parameter if has_plain_cast => {
+                let sort = match () {
+                    () if is_plain("uuid") => Sort::Uuid,
+                    () if is_plain("text") || is_plain("varchar") => Sort::Text,
+                    () => Sort::Integer,
+                };
+                Some(Term::Cast(self.parameter(start, parameters)?, sort))
+            }
+            TokenKind::Parameter => Some(Term::Parameter(self.parameter(start, parameters)?)),
             TokenKind::Number => Some(known(spelling)),
             TokenKind::Text => Some(plain.map_or(Term::Unknown, known)),
             _ => None,

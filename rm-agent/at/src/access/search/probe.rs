@@ -1,12 +1,13 @@
 //! Chooses the conditions and the joined tables by which to tell whether a row matters to a statement.
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::{collections::BTreeSet, ops::Range, sync::Arc};
 
 use super::{
     Search, Syntax, Text,
     conditions::{Resolved, Resolver, SourceId},
+    queries::Query,
 };
-use crate::{named::keys::Parameter, statement::TableName, token::TokenKind};
+use crate::{named::keys::Parameter, statement::TableName};
 
 /// A table, as far as a search needs to know it.
 #[derive(Debug, Default)]
@@ -16,6 +17,10 @@ pub struct Relation {
     pub columns: Vec<Column>,
     /// The columns of the primary key.
     pub key: Vec<String>,
+    /// All columns in the order in which INSERT lists them, if that is known.
+    pub order: Vec<String>,
+    /// Each column that a foreign key makes refer to the primary key of a table, and that table.
+    pub references: Vec<(String, String)>,
     /// Policies hide some of its rows. A wait must reveal no more of those than a duplicate key does.
     pub has_policies: bool,
     /// They hide rows from the agent too.
@@ -70,6 +75,11 @@ pub enum Piece<S = usize> {
 pub enum Term {
     Literal(Parameter),
     Parameter(usize),
+    /// A parameter that is cast to a type of this sort.
+    Cast(usize, Sort),
+    /// Any element of the array in a parameter.
+    Element(usize),
+    Null,
     Unknown,
 }
 
@@ -153,6 +163,7 @@ fn connected<S: Copy + PartialEq>(first: S, all: &[&Condition<S>]) -> (Vec<S>, V
 /// One occurrence of a table in a statement.
 #[derive(Debug)]
 pub struct Scan {
+    pub(super) source: SourceId,
     pub probe: Probe,
     /// Whether a change of each column can affect the statement.
     pub depends_on: Vec<bool>,
@@ -177,18 +188,13 @@ impl Search {
                 .map(|it| look_up(&it.table.as_ref()?.1));
             Vec::from_iter(tables)
         }));
-        let text = Text {
-            sql: &self.sql,
-            syntax: self.syntax,
-            tokens: self.tokens.clone(),
-        };
+        let text = self.text();
         let borrowed = |tables: &Vec<Option<&'a Arc<Relation>>>| {
             tables.iter().map(|it| it.map(Arc::as_ref)).collect()
         };
-        let is_parameter = |&index: &usize| text.tokens[index].kind == TokenKind::Parameter;
         let resolver = Resolver {
             search: self,
-            parameters: text.indexes().filter(is_parameter).collect(),
+            parameters: text.parameters(),
             relations: known.iter().map(borrowed).collect(),
             text,
         };
@@ -221,7 +227,12 @@ impl Search {
                         .any(|(table, column)| table == 0 && relation.columns[column].name == *name)
                 };
                 scans.push(Scan {
-                    depends_on: resolver.depends_on(id, relation),
+                    source: id,
+                    depends_on: resolver.text.depends_on(
+                        &self.queries[query],
+                        (source, relation),
+                        &[],
+                    ),
                     overwrites: resolver.overwrites(id, relation),
                     is_target: self.queries[query].sources[source].is_target,
                     is_keyed: self.queries.len() == 1
@@ -308,29 +319,29 @@ impl Resolver<'_> {
         else {
             return overwrites;
         };
-        let commas = text
-            .outermost(set.clone())
-            .filter(|&it| text.is_symbol(it, ','));
-        let mut start = set.start + 1;
-        for end in commas.chain([set.end]) {
-            let sign = (start..end)
-                .find(|&it| text.is_symbol(it, '='))
-                .unwrap_or(end);
-            for assigned in (start..sign).filter_map(column) {
-                overwrites[assigned] = (sign..end).all(|index| column(index) != Some(assigned));
+        for (names, value) in text.assignments(set.clone()) {
+            for assigned in names.filter_map(column) {
+                overwrites[assigned] = value.clone().all(|index| column(index) != Some(assigned));
             }
-            start = end + 1;
         }
         overwrites
     }
+}
 
-    /// Which columns the statement may use. The rows that it writes are locked, so only the columns
-    /// that select them count.
-    fn depends_on(&self, (query, source): SourceId, relation: &Relation) -> Vec<bool> {
-        let (text, queries) = (&self.text, &self.search.queries);
-        let (query, source) = (&queries[query], &queries[query].sources[source]);
-        let is_output =
-            |index: &usize| source.is_target && query.outputs.iter().any(|it| it.contains(index));
+impl Text<'_> {
+    /// Which columns of a source a query may use, apart from the `ignored` tokens. The rows that it writes
+    /// are locked, so only the columns that select them count.
+    pub(super) fn depends_on(
+        &self,
+        query: &Query,
+        (source, relation): (usize, &Relation),
+        ignored: &[Range<usize>],
+    ) -> Vec<bool> {
+        let (text, source) = (self, &query.sources[source]);
+        let is_output = |index: &usize| {
+            ignored.iter().any(|it| it.contains(index))
+                || source.is_target && query.outputs.iter().any(|it| it.contains(index))
+        };
         let mut named = vec![false; relation.columns.len()];
         for index in query
             .span

@@ -280,3 +280,121 @@ fn body_mentions_what_it_searches_writes_and_calls() {
     );
     assert!(Mentions::in_body("BEGIN EXECUTE q; END", Syntax::Postgres).is_opaque);
 }
+
+fn known_columns(known: &[Known]) -> String {
+    let is_known = |it: &&Known| !it.terms.iter().any(|term| matches!(term, Term::Unknown));
+    Vec::from_iter(known.iter().filter(is_known).map(|it| &*it.column)).join(" ")
+}
+
+#[test]
+fn sought_rows_have_their_known_and_their_filtering_columns() {
+    for (sql, expected) in [
+        (
+            "SELECT * FROM orders WHERE id = $1 LIMIT 21",
+            "[id] by id, lookup",
+        ),
+        ("SELECT count(*) FROM orders WHERE id = $1", "[id] by id"),
+        (
+            "SELECT id FROM orders WHERE id = ANY ($1::int[])",
+            "[id] by id",
+        ),
+        (
+            "SELECT id FROM orders WHERE id = ANY ($1 || $2)",
+            "[] by id",
+        ),
+        (
+            "SELECT * FROM orders WHERE customer = 1 ORDER BY total",
+            "[customer] by customer",
+        ),
+        (
+            "SELECT id FROM orders WHERE customer = 1 ORDER BY total LIMIT 1",
+            "[customer] by customer total",
+        ),
+        (
+            "SELECT total AS sum FROM orders ORDER BY sum LIMIT 1 OFFSET 1",
+            "[] by total, unseen",
+        ),
+        (
+            "UPDATE orders SET total = 0 WHERE id = 1 AND status = 'new'",
+            "[id status] by id status, lookup, locked",
+        ),
+        (
+            "UPDATE orders SET total = nextval('n') WHERE id = 1",
+            "[id] by id, locked",
+        ),
+        (
+            "SELECT 1 FROM item i JOIN orders o ON o.id = i.order_id WHERE o.id = 7 FOR UPDATE OF o",
+            "[order_id] by order_id; [id] by id, lookup, locked",
+        ),
+        (
+            "SELECT 1 FROM orders o LEFT JOIN item i ON i.order_id = o.id WHERE i.amount IS NULL",
+            "[] by id; [] by order_id amount, unseen",
+        ),
+    ] {
+        let search = Search::of(sql, Syntax::Postgres);
+        let describe = |it: &Sought| {
+            let flags = [
+                (it.is_lookup, ", lookup"),
+                (it.is_locked, ", locked"),
+                (it.has_unseen_rows, ", unseen"),
+            ];
+            let flags = String::from_iter(flags.iter().filter(|it| it.0).map(|it| it.1));
+            format!(
+                "[{}] by {}{flags}",
+                known_columns(&it.known),
+                it.filters.join(" ")
+            )
+        };
+        let found = Vec::from_iter(search.sought(&scans(&search)).iter().map(describe));
+        assert_eq!(found.join("; "), expected, "{sql}");
+    }
+}
+
+#[test]
+fn changes_have_the_values_that_the_text_shows_and_no_trigger_replaces() {
+    let table = relation("orders", "id customer status total");
+    let trigger = "BEGIN IF NEW.customer = 1 THEN NEW.total = 0; END IF; RETURN NEW; END";
+    let trigger = Mentions::in_trigger(trigger, Syntax::Postgres);
+    for (sql, expected) in [
+        (
+            "INSERT INTO orders (id, customer, status, total) VALUES (DEFAULT, $1, 'new', 5), (2, NULL, $2::text, 6);",
+            Some("Inserted [customer status]"),
+        ),
+        (
+            "INSERT INTO orders (id, customer) VALUES ((1), 2), (3, 1 + 1)",
+            Some("Inserted []"),
+        ),
+        ("INSERT INTO orders (id) SELECT 1", Some("Inserted []")),
+        (
+            "INSERT INTO orders (id, customer) VALUES (1, 2) ON CONFLICT (id) DO UPDATE SET status = 'x' RETURNING id",
+            Some(
+                "Replaced [id] status total; Updated [id status] status total; Inserted [id customer]",
+            ),
+        ),
+        (
+            "UPDATE orders SET status = upper(status), customer = 2 WHERE id = 1 AND status = 'new'",
+            Some(
+                "Replaced [id status] status customer total; Updated [id customer] status customer total",
+            ),
+        ),
+        (
+            "DELETE FROM orders WHERE customer IN (1, 2) AND total > 0",
+            Some("Replaced [customer]"),
+        ),
+        (
+            "WITH gone AS (DELETE FROM orders WHERE id = 1) SELECT 1",
+            None,
+        ),
+        ("DELETE FROM orders WHERE id = 1; SELECT 1", None),
+    ] {
+        let search = Search::of(sql, Syntax::Postgres);
+        let describe = |it: &Change| {
+            let columns =
+                String::from_iter(it.columns.iter().flatten().map(|name| format!(" {name}")));
+            format!("{:?} [{}]{columns}", it.form, known_columns(&it.known))
+        };
+        let changes = search.changes((&table, [&trigger].into_iter()), &scans(&search));
+        let found = changes.map(|all| Vec::from_iter(all.iter().map(describe)).join("; "));
+        assert_eq!(found.as_deref(), expected, "{sql}");
+    }
+}

@@ -90,6 +90,11 @@ async fn read_waits_for_the_undecided_writers_of_its_rows() -> Result<()> {
 }
 
 #[tokio::test]
+async fn search_waits_for_the_rows_that_it_would_miss() -> Result<()> {
+    check("searches.txt", &[]).await
+}
+
+#[tokio::test]
 async fn advisory_locks_last_until_the_decision() -> Result<()> {
     check("advisory_locks.txt", &[]).await
 }

@@ -101,6 +101,7 @@ struct Global {
 
 struct World<'a> {
     s: &'a mut Service,
+    reads_wait: bool,
     random: StdRng,
     members: Vec<Member>,
     globals: Vec<Global>,
@@ -169,7 +170,7 @@ impl World<'_> {
             4 => self.join(who, None).await?,
             5 | 6 => self.decide(index).await?,
             7 => {
-                let abandoned = "BEGIN; SET my.tenant = 0; SET ROLE held_reader; TABLE t";
+                let abandoned = "BEGIN; SET my.tenant = 0; SET ROLE held_reader; TABLE keyless";
                 self.ok(who, abandoned).await?;
                 self.members[who] = self.member().await?;
                 self.log += &format!("{who} reconnects\n");
@@ -300,6 +301,10 @@ impl World<'_> {
         );
         let found = client.value("SELECT current_user").await?;
         ensure!(found == *role, "the role is {found}");
+        let hides_rows = |(index, it): (_, &Global)| Some(index) != *global && !it.rows.is_empty();
+        if self.reads_wait && self.globals.iter().enumerate().any(hides_rows) {
+            return Ok(());
+        }
         let mut visible = self.committed.clone();
         visible.extend(global.iter().flat_map(|&index| &self.globals[index].rows));
         let (found, expected) = (client.ids().await?, format!("{{{}}}", list(&visible)));
@@ -323,6 +328,7 @@ async fn interleave(flags: &[&str]) -> Result<()> {
         s.reset().await?;
         let mut world = World {
             s: &mut s,
+            reads_wait: !flags.contains(&"nowait"),
             random: StdRng::seed_from_u64(seed),
             members: Vec::new(),
             globals: Vec::new(),
@@ -353,5 +359,5 @@ async fn nothing_passes_between_clients_or_xids_that_share_sessions() -> Result<
 
 #[tokio::test]
 async fn nothing_passes_between_them_in_a_database_that_commits_last() -> Result<()> {
-    interleave(&["--commit-last"]).await
+    interleave(&["--commit-last", "--reads", "nowait"]).await
 }

@@ -9,7 +9,10 @@ use anyhow::{Context as _, Result, ensure};
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng, seq::IndexedRandom as _};
 
 use super::service::{Database, Service, seeds};
-use crate::{client::Client, fixture::Fixture};
+use crate::{
+    client::Client,
+    fixture::{Fixture, Proxy},
+};
 
 const ROWS: &str = "
     INSERT INTO t SELECT id, nullif(id % 3, 2) FROM generate_series(1, 6) id;
@@ -171,6 +174,12 @@ async fn local_client(s: &Service) -> Result<(Client, String)> {
     Ok((local, backend))
 }
 
+/// Starts a proxy that does not report its writes, so that only the rows' locks can make a read wait.
+async fn silent_proxy(s: &Service) -> Result<Proxy> {
+    s.f.held_proxy(&s.database.url, &["--reads", "nowait"])
+        .await
+}
+
 /// Whether the last statement of a session has had evidence.
 async fn had_evidence(direct: &mut Client, backend: &str) -> Result<bool> {
     let query = format!("SELECT query FROM pg_stat_activity WHERE pid = {backend}");
@@ -199,7 +208,7 @@ async fn reads_give_the_same_answers_as_directly_and_lose_no_wait() -> Result<()
     let mut s = Service::new(&[]).await?;
     s.direct.ok(&[ROWS]).await?;
     let (mut local, backend) = local_client(&s).await?;
-    let (mut with_evidence, mut waits) = (0, 0);
+    let (silent, mut with_evidence, mut waits) = (silent_proxy(&s).await?, 0, 0);
     for seed in seeds(12, 500) {
         let mut random = StdRng::seed_from_u64(seed);
         let mut reads = Vec::new();
@@ -226,7 +235,7 @@ async fn reads_give_the_same_answers_as_directly_and_lose_no_wait() -> Result<()
 
         let write = WRITES.choose(&mut random).unwrap();
         let write = write.replace("$1", &random.random_range(1..=4).to_string());
-        s.proxy.app_in(writer).await?.ok(&[&write]).await?;
+        silent.app_in(writer).await?.ok(&[&write]).await?;
         for (way, sql, value) in &reads {
             for client in [&mut local, &mut branch] {
                 let has_waited = |response: String| response.matches("C57014").count();
@@ -435,7 +444,8 @@ async fn read_waits_with_the_function_of_the_newest_migration_and_without_it() -
 async fn prepared_read_still_waits_after_a_function_has_deallocated_its_probe() -> Result<()> {
     let mut s = Service::new(&[]).await?;
     s.direct.ok(&[ROWS]).await?;
-    let mut writer = s.proxy.app_in(s.f.begin().await?).await?;
+    let silent = silent_proxy(&s).await?;
+    let mut writer = silent.app_in(s.f.begin().await?).await?;
     writer.ok(&["UPDATE t SET n = 7 WHERE id = 1"]).await?;
     let (mut local, _) = local_client(&s).await?;
     local.parse("read", "SELECT n FROM t WHERE id = 1 OFFSET 0");

@@ -16,13 +16,14 @@
 //! | `request commit X` | Does not wait |
 //! | `ids` | The committed ids in the table `t` |
 //! | `until: CONDITION` | Waits for a row of `pg_stat_activity` |
+//! | `awaited X` | Waits until a search waits for that transaction |
 //! | `restart proxy` | With SIGKILL |
 //!
 //! Clients connect at their first step, and their names say how. `a`, `b` and `c` run under the
 //! XID `$X`, `y` under `$Y`, `local` under that value, and `plain` under none.
 //! `stranger` has another role, and runs under
 //! `$X`. `direct` and the superuser `admin` bypass the proxy. The suffix `@replica` selects a second
-//! proxy, and `@remote` a proxy of another database.
+//! proxy, `@silent` one that does not report its writes, and `@remote` a proxy of another database.
 //!
 //! An answer may omit command tags, notices and the status, and may list alternatives with `or`.
 //! `?` accepts anything. A step without an answer must not fail.
@@ -141,6 +142,10 @@ impl<'a> Stage<'a> {
         match words[..] {
             ["ids"] => return self.service.direct.ids().await,
             ["until"] => self.service.f.session(text).await?,
+            ["awaited", name] => {
+                let xid = self.xid(name).await?;
+                self.service.f.until_awaited(xid).await?;
+            }
             ["restart", "proxy"] => {
                 let Service { f, database, .. } = &self.service;
                 let next = f.held_proxy(&database.url, self.flags).await?;
@@ -263,11 +268,12 @@ impl<'a> Stage<'a> {
         let (who, place) = name.split_once('@').unwrap_or((name, ""));
         let Service { f, database, .. } = &self.service;
         if !place.is_empty() && !self.others.contains_key(place) {
-            let url = match place {
-                "replica" => database.url.clone(),
-                _ => Database::new().await?.url,
+            let (url, flags) = match place {
+                "replica" => (database.url.clone(), self.flags),
+                "silent" => (database.url.clone(), &["--reads", "nowait"][..]),
+                _ => (Database::new().await?.url, self.flags),
             };
-            let proxy = f.held_proxy(&url, self.flags).await?;
+            let proxy = f.held_proxy(&url, flags).await?;
             self.others.insert(place.to_owned(), proxy);
         }
         let proxy = self.others.get(place).unwrap_or(&self.service.proxy);

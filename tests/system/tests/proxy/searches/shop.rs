@@ -7,7 +7,7 @@ use accede_link::{
     propagate::IncomingXidLayer,
 };
 use accede_proto::Xid;
-use accede_rm_agent::{AtPool, RmAgent, mariadb::AtPool as MariaDbPool, schema};
+use accede_rm_agent::{AtPool, RmAgent, XaPool, mariadb::AtPool as MariaDbPool, schema};
 use accede_test_servers::{mariadb, node::query, postgres};
 use anyhow::{Context as _, Result};
 use axum::{
@@ -32,6 +32,7 @@ pub(super) fn step(sql: &str, values: &[i64]) -> Step {
 pub(super) enum Route {
     Postgres(AtPool),
     MariaDb(MariaDbPool),
+    PostgresXa(XaPool),
     /// A proxy, or without an XID also the server itself.
     PostgresWire(PgPool),
     MariaDbWire(MySqlPool),
@@ -96,14 +97,20 @@ macro_rules! run {
     }};
 }
 
+macro_rules! in_transaction {
+    ($pool:expr, $program:expr, $style:expr, $is_postgres:expr) => {{
+        let mut transaction = $pool.begin().await?;
+        let results = run!((&mut *transaction), $program, $style, $is_postgres);
+        transaction.commit().await.map(|()| results)
+    }};
+}
+
 macro_rules! in_library {
     ($pool:expr, $program:expr, $style:expr, $is_postgres:expr) => {{
         if !$style.is_one_transaction {
             return Ok(run!($pool, $program, $style, $is_postgres));
         }
-        let mut transaction = $pool.begin().await?;
-        let results = run!((&mut *transaction), $program, $style, $is_postgres);
-        transaction.commit().await.map(|()| results)
+        in_transaction!($pool, $program, $style, $is_postgres)
     }};
 }
 
@@ -192,6 +199,7 @@ impl Route {
         match self {
             Self::Postgres(pool) => in_library!(pool, program, style, true),
             Self::MariaDb(pool) => in_library!(pool, program, style, false),
+            Self::PostgresXa(pool) => in_transaction!(pool, program, style, true),
             Self::PostgresWire(pool) => on_wire!(pool, settings, program, style, true),
             Self::MariaDbWire(pool) => on_wire!(pool, settings, program, style, false),
         }
@@ -208,6 +216,10 @@ pub(super) fn steps(steps: &[Step]) -> impl Program + use<> {
 pub(super) enum Server {
     Postgres,
     MariaDb,
+    /// PostgreSQL behind two proxies with held sessions.
+    Held,
+    /// PostgreSQL with XA.
+    Xa,
 }
 
 /// A database without Accede.
@@ -219,7 +231,7 @@ pub(super) struct Database {
 impl Database {
     pub(super) async fn new(server: Server, tables: &str) -> Result<Self> {
         let url = match server {
-            Server::Postgres => postgres::database().await,
+            Server::Postgres | Server::Held | Server::Xa => postgres::database().await,
             Server::MariaDb => mariadb::database().await,
         };
         query(&url, tables).await?;
@@ -237,9 +249,9 @@ impl Database {
 pub(super) struct Shop {
     pub(super) processes: Processes,
     pub(super) database: Database,
-    /// Through the library, and through the proxy.
+    /// Through the library or else another proxy, and through the proxy.
     pub(super) routes: [Route; 2],
-    _agents: (RmAgent, Proxy),
+    _agents: (Option<RmAgent>, Vec<Proxy>),
 }
 
 impl std::ops::Deref for Shop {
@@ -259,31 +271,51 @@ impl Shop {
         let (url, name) = (&database.url, port_and_database(&database.url)?.1);
         schema::create(url).await?;
         let agent = RmAgent::builder("library").coordinator(processes.coordinator_url.clone());
-        let (library, agent) = match server {
+        let (host, _) = url.rsplit_once(':').context("no port")?;
+        let mut proxies = Vec::new();
+        let mut through_proxy = async |flags| {
+            let proxy = proxies.push_mut(processes.proxy_to(url, flags).await?);
+            Route::wire(&format!("{host}:{}/{name}", proxy.port))
+        };
+        let flags: &[&str] = match server {
+            Server::Held => &["--mode", "held"],
+            Server::Xa => &["--mode", "xa"],
+            Server::Postgres | Server::MariaDb => &[],
+        };
+        let (first, agent) = match server {
+            Server::Held => (through_proxy(flags).await?, None),
+            Server::Xa => {
+                let agent = agent
+                    .postgres_pool(&name, AtPool::builder(url))
+                    .start()
+                    .await?;
+                (
+                    Route::PostgresXa(agent.postgres_pool(&name)?.xa()),
+                    Some(agent),
+                )
+            }
             Server::Postgres => {
                 schema::capture(url, &[]).await?;
                 let agent = agent
                     .postgres_pool(&name, AtPool::builder(url))
                     .start()
                     .await?;
-                (Route::Postgres(agent.postgres_pool(&name)?), agent)
+                (Route::Postgres(agent.postgres_pool(&name)?), Some(agent))
             }
             Server::MariaDb => {
                 let agent = agent
                     .mariadb_pool(&name, MariaDbPool::builder(url))
                     .start()
                     .await?;
-                (Route::MariaDb(agent.mariadb_pool(&name)?), agent)
+                (Route::MariaDb(agent.mariadb_pool(&name)?), Some(agent))
             }
         };
-        let proxy = processes.proxy_to(url, &[]).await?;
-        let (host, _) = url.rsplit_once(':').context("no port")?;
-        let proxied = Route::wire(&format!("{host}:{}/{name}", proxy.port))?;
+        let routes = [first, through_proxy(flags).await?];
         Ok(Self {
             processes,
             database,
-            routes: [library, proxied],
-            _agents: (agent, proxy),
+            routes,
+            _agents: (agent, proxies),
         })
     }
 }

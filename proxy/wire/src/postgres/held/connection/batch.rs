@@ -2,6 +2,7 @@
 
 use std::time::Instant;
 
+use super::searches::Search;
 use crate::{ErrorResponse, postgres::held::evidence::Withheld};
 
 /// What the connection is doing, which decides whether the client can be told of an error.
@@ -68,6 +69,7 @@ pub(super) struct Batch {
     /// The last row of the proxy's own statements.
     pub(super) row: Vec<String>,
     pub(super) check: Check,
+    pub(super) search: Search,
     /// When the last statement was sent, if it is a read that may have had to wait.
     pub(super) read_began: Option<Instant>,
 }

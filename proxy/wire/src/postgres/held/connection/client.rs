@@ -77,6 +77,10 @@ impl<L> Client<L> {
         self.withheld = Some(tag);
     }
 
+    pub(super) fn withheld(&self) -> Option<&[u8]> {
+        self.withheld.as_deref()
+    }
+
     pub(super) fn release_withheld(&mut self) {
         if let Some(body) = self.withheld.take() {
             message::write(&mut self.pipe.output, backend::COMMAND_COMPLETE, &[&body]);

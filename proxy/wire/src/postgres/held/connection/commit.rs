@@ -52,6 +52,7 @@ impl<H: Host> Connection<'_, H> {
             }
             return Err(stop);
         }
+        self.report_changes().await?;
         self.keep_settings();
         self.record_commit();
         self.release_turn();

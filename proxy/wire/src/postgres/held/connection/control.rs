@@ -32,6 +32,7 @@ impl<H: Host> Connection<'_, H> {
             Kind::SetReads { waits } => {
                 self.settle().await?;
                 self.scope.local_reads_wait = *waits;
+                self.stale_reads.clear();
                 self.complete(sql, "SET");
                 return Ok(());
             }
@@ -122,6 +123,10 @@ impl<H: Host> Connection<'_, H> {
     /// Handles `SET accede.xid`. An open local transaction moves only at its next statement.
     async fn set_scope(&mut self, scope: Scope) -> Step {
         self.settle().await?;
+        // Some workers mark only their writes.
+        if (self.scope.current, scope) != (Scope::Plain, Scope::Local) {
+            self.stale_reads.clear();
+        }
         self.scope.set(scope);
         let is_needed = |xid| {
             Some(xid) == scope.xid()

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use accede_proto::Xid;
+use accede_proto::{Xid, rows::Changes};
 
 use super::Place;
 use crate::{
@@ -113,6 +113,8 @@ pub(super) struct Local {
     /// The proxy has opened a transaction block for the batch, and ends it.
     pub(super) is_wrapped: bool,
     pub(super) writes: Writes,
+    /// The rows that its statements on a held session may have changed.
+    pub(super) changes: Changes,
     /// Why the transaction was rolled back behind the client's back.
     pub(super) lost: Option<ErrorResponse>,
 }

@@ -8,6 +8,7 @@ use super::{
     Batch, Connection, Place, Step, Stop,
     batch::Phase,
     local::{Local, Status, Turn},
+    lookups::Execution,
     pipeline::{Effect, Owner},
     reads::Source,
     send::{ALL_ROWS, NAME, NO_PARAMETERS},
@@ -20,7 +21,7 @@ use crate::{
         codes,
         doubt::NONE,
         held::{
-            Access, Host, Kind, Part, Sql,
+            Access, Bound, Host, Kind, Part, Sql,
             server::{Parsed, Prepared},
         },
         message::{backend, frontend::*, string},
@@ -136,6 +137,7 @@ impl<H: Host> Connection<'_, H> {
                 ignore_skip(self.leave_peer().await)?;
             }
         }
+        self.report_duplicate().await;
         // After an error, a held session may show the settings of the client before.
         if self.local.status != Status::Failed {
             self.report_parameters();
@@ -183,10 +185,14 @@ impl<H: Host> Connection<'_, H> {
                 "SET accede.xid cannot share a text with other statements; send it on its own";
             return Err(ErrorResponse::new(codes::FEATURE_NOT_SUPPORTED, message).into());
         }
-        if self.is_plain() && parts.iter().all(|part| self.is_only_relayed(&part.like)) {
-            return self.relay_query(body, parts).await;
-        }
         let count = parts.len();
+        if self.is_plain() && parts.iter().all(|part| self.is_only_relayed(&part.like)) {
+            match (self.search_before_relay(&parts, &text).await?, &parts[..]) {
+                (true, _) => return self.relay_query(body, parts).await,
+                (false, [only]) => return self.run_as_query(&only.like, true).await,
+                (false, _) => {}
+            }
+        }
         // PostgreSQL gives the statements of a Query a transaction block, which LOCK and DECLARE need.
         let has_control = parts.iter().any(|part| part.like.kind.is_control());
         if count > 1
@@ -209,6 +215,8 @@ impl<H: Host> Connection<'_, H> {
             } else if sql.kind.is_control() {
                 self.control(&sql).await?;
             } else {
+                self.begin_search(&sql, Bound::text(&sql.text), number == count)
+                    .await?;
                 self.run_as_query(&sql, number == count).await?;
             }
             if self.servers.pipeline.unanswered.len() >= limits::MAX_UNANSWERED {
@@ -251,6 +259,15 @@ impl<H: Host> Connection<'_, H> {
         if self.simple_read(sql).is_some() && Box::pin(self.answer_query(sql, is_last)).await? {
             return Ok(());
         }
+        self.send_as_query(sql, Owner::Columns, is_last).await?;
+        if self.batch.search.looked_up.is_some() && Box::pin(self.must_look_again(sql)).await? {
+            Box::pin(self.send_as_query(sql, Owner::Proxy, is_last)).await?;
+        }
+        Ok(())
+    }
+
+    /// The owner of `columns` gets their description.
+    async fn send_as_query(&mut self, sql: &Arc<Sql>, columns: Owner, is_last: bool) -> Step {
         let run = self
             .before_bind(sql, Source::Text, NO_PARAMETERS, true)
             .await?;
@@ -263,7 +280,7 @@ impl<H: Host> Connection<'_, H> {
         self.servers
             .send(BIND, &[b"\0\0", NO_PARAMETERS], Owner::Proxy, Effect::None);
         self.servers
-            .send(DESCRIBE, &[b"P\0"], Owner::Columns, Effect::None);
+            .send(DESCRIBE, &[b"P\0"], columns, Effect::None);
         // PostgreSQL sends the last tag of a Query only after its commit.
         self.run_portal(&run, &[b"\0", ALL_ROWS].concat(), is_last)
             .await
@@ -315,6 +332,10 @@ impl<H: Host> Connection<'_, H> {
             Some(prepared) if name.is_empty() => Source::Unnamed(prepared),
             Some(prepared) => Source::Named(prepared),
         };
+        let execution = Execution::peek(&self.client.pipe.input).filter(|_| portal.is_empty());
+        let ends_batch = execution.is_some_and(|it| it.ends_batch);
+        self.begin_search(&sql, Bound::of(&sql, source, parameters), ends_batch)
+            .await?;
         if prepared.is_some()
             && portal.is_empty()
             && self.simple_read(&sql).is_some()
@@ -328,10 +349,15 @@ impl<H: Host> Connection<'_, H> {
         self.servers.ensure_prepared(name, &self.statements);
         self.servers
             .send(BIND, &[body], Owner::Client, Effect::None);
+        let looks_up = self.batch.search.looked_up.is_some() && !self.servers.is_peer();
+        let lookup = execution.filter(|_| looks_up).map(|it| (run.clone(), it));
         self.statements
             .portals
-            .insert(portal.into(), Portal::Work(run, prepared));
-        Ok(())
+            .insert(portal.into(), Portal::Work(run, prepared.clone()));
+        match lookup {
+            Some(lookup) => Box::pin(self.execute_lookup((&sql, source), body, lookup)).await,
+            None => Ok(()),
+        }
     }
 
     /// Goes to the server that has a portal, or that would have a cursor with its name.
@@ -353,7 +379,7 @@ impl<H: Host> Connection<'_, H> {
         }
     }
 
-    async fn describe_portal(&mut self, name: &[u8], body: &[u8]) -> Step {
+    pub(super) async fn describe_portal(&mut self, name: &[u8], body: &[u8]) -> Step {
         match self.find_portal(name).await? {
             Some(Portal::Control(sql)) => self.describe_control(&sql),
             Some(Portal::Work(_, Some(prepared))) => self.servers.send(

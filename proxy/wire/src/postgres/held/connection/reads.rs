@@ -119,7 +119,11 @@ impl<H: Host> Connection<'_, H> {
                 break;
             }
             self.enter(read.only_reads).await?;
-            let rows = self.locked_rows(query, read, &undecided).await?;
+            let (rows, are_all) = self.locked_rows(query, read, &undecided).await?;
+            if !are_all {
+                let probed = std::mem::take(&mut self.batch.search.probed);
+                self.await_rows(&probed, &[], read.sql).await?;
+            }
             if rows.is_empty() {
                 break;
             }
@@ -145,23 +149,25 @@ impl<H: Host> Connection<'_, H> {
         Ok(())
     }
 
+    /// Also returns whether the server has accepted a probe for each SELECT that needs one.
     async fn locked_rows(
         &mut self,
         query: &Query,
         read: Read<'_>,
         undecided: &Undecided,
-    ) -> Step<String> {
+    ) -> Step<(String, bool)> {
         let catalog = self.host.catalog();
-        let mut rows = Vec::new();
-        for select in &query.selects {
+        let (mut rows, mut are_all) = (Vec::new(), true);
+        'selects: for select in &query.selects {
             for probe in query.probes(select, read.sql, undecided, &catalog) {
                 if let Check::Found(found) = self.run_probe(&probe, read, Probing::Reads).await? {
                     rows.extend((!found.is_empty()).then_some(found));
-                    break;
+                    continue 'selects;
                 }
             }
+            are_all &= !select.tables.iter().any(|it| undecided.contains_key(&it.0));
         }
-        Ok(rows.join(" "))
+        Ok((rows.join(" "), are_all))
     }
 
     /// Keeps a probe from affecting the client's other statements. Returns whether it has set a

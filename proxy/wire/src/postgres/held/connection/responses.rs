@@ -207,6 +207,7 @@ impl<H: Host> Connection<'_, H> {
     fn discard_all(&mut self) {
         self.settings.discard();
         self.scope.local_reads_wait = true;
+        self.stale_reads.clear();
         self.servers.peer = None;
         // What the client has left on a held session now counts as another client's.
         self.id = self.host.new_id();

@@ -9,6 +9,7 @@ use super::{
     Connection, Step,
     batch::Check,
     local::Status,
+    lookups::{Execution, has_no_rows},
     pipeline::{Effect, Owner},
     reads::{RELEASE_PROBE, ROLL_BACK_PROBE, Source},
     send::{ALL_ROWS, NAME, NO_PARAMETERS},
@@ -24,11 +25,6 @@ use crate::{
         message::{backend, frontend::*, string},
     },
 };
-
-/// The messages that may follow the Bind of the unnamed portal, in this order.
-const DESCRIBE_PORTAL: &[u8] = b"D\0\0\0\x06P\0";
-const EXECUTE_PORTAL: &[u8] = b"E\0\0\0\x09\0\0\0\0\0";
-const CLOSE_PORTAL: &[u8] = b"C\0\0\0\x06P\0";
 
 /// A simple read as the client has asked for it.
 #[derive(Clone, Copy)]
@@ -106,35 +102,29 @@ impl<H: Host> Connection<'_, H> {
         source: Source<'_>,
         parameters: &[u8],
     ) -> Step<bool> {
-        let input = &self.client.pipe.input[..];
-        let described = input.strip_prefix(DESCRIBE_PORTAL);
-        let Some(rest) = described.unwrap_or(input).strip_prefix(EXECUTE_PORTAL) else {
+        let execution = Execution::peek(&self.client.pipe.input);
+        let Some(execution) = execution.filter(|it| it.row_limit == ALL_ROWS) else {
             return Ok(false);
         };
-        let closed = rest.strip_prefix(CLOSE_PORTAL);
-        let rest = closed.unwrap_or(rest);
-        let length = input.len() - rest.len();
-        let is_described = described.is_some();
-        let is_closed = closed.is_some();
         let request = Request {
             sql,
             source,
             parameters,
-            ends_batch: rest.first() == Some(&SYNC),
+            ends_batch: execution.ends_batch,
         };
         let Some((result, tag)) = self.read_with_evidence(request).await? else {
             return Ok(false);
         };
-        self.client.pipe.input.advance(length);
+        self.client.pipe.input.advance(execution.length);
         self.statements.portals.remove(&b""[..]);
         self.client.tell(backend::BIND_COMPLETE, &[]);
-        if is_described {
+        if execution.is_described {
             self.client
                 .tell(backend::ROW_DESCRIPTION, &result.description);
         }
         self.client.tell_all(&result.rows);
         self.client.tell(backend::COMMAND_COMPLETE, &tag);
-        if is_closed {
+        if execution.is_closed {
             self.client.tell(backend::CLOSE_COMPLETE, &[]);
         }
         Ok(true)
@@ -191,6 +181,9 @@ impl<H: Host> Connection<'_, H> {
         let Some(tag) = tag.filter(is_usable) else {
             return Ok(None);
         };
+        if has_no_rows(&tag) && self.await_missed_rows(sql).await? {
+            return Ok(None);
+        }
         self.servers.pipeline.is_work_known = self.is_read_in_autocommit();
         self.admit(Arc::clone(sql), request.parameters)?;
         self.note_success(sql, &tag);

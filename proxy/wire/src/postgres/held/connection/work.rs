@@ -87,8 +87,10 @@ impl<H: Host> Connection<'_, H> {
         if self.locks_with_old_snapshot(&full) {
             Box::pin(self.check_lockers(read)).await?;
         }
+        self.guard_overwrite().await?;
         let run = self.admit(full, parameters)?;
         if self.servers.is_held() {
+            self.local.changes.extend(self.batch.search.changed.clone());
             self.local
                 .note_locks(&run.sql, values, &self.host.catalog());
         }
@@ -216,7 +218,8 @@ impl<H: Host> Connection<'_, H> {
             self.servers
                 .send_command(&locks::take_again(self.options, "xact_lock"), Effect::None);
         }
-        let owner = if withholds || checks.is_some() {
+        let may_overwrite = !self.batch.search.overwritten.is_empty();
+        let owner = if withholds || checks.is_some() || may_overwrite {
             Owner::ClientLater
         } else {
             Owner::Client
@@ -245,6 +248,9 @@ impl<H: Host> Connection<'_, H> {
         }
         for change in run.changes.iter().filter(|_| is_held) {
             self.follow_change(change);
+        }
+        if may_overwrite {
+            Box::pin(self.check_overwrite()).await?;
         }
         Ok(())
     }

@@ -107,6 +107,11 @@ impl Situation<'_> {
         }
     }
 
+    /// Whether the next statement is the first of a transaction that the proxy has not begun.
+    pub(in crate::postgres::held::connection) fn is_first(&self) -> bool {
+        !self.has_run() && !self.local.is_wrapped
+    }
+
     /// Whether the client's own session runs the batch in an implicit transaction.
     fn is_outside_block(&self) -> bool {
         self.server == Place::Own && self.local.status == Status::Idle && !self.local.is_wrapped

@@ -1,0 +1,93 @@
+//! Makes a client's statements in XA mode wait for the rows that prepared branches hide.
+
+use std::sync::Arc;
+
+use accede_proto::rows::Footprint;
+use sqlx::Postgres;
+
+use super::{Proxied, Sent, Start, Tracker, hidden::values};
+use crate::{
+    context::Kind,
+    engine::searches::{Searcher, Text, Values},
+    error::Error,
+};
+
+/// A statement that has yet to wait.
+pub(super) struct XaSearch {
+    searcher: Searcher,
+    rows: Rows,
+}
+
+enum Rows {
+    Known(Footprint),
+    /// The catalog must be read first.
+    Unplanned(Option<String>, bool, Values<Postgres>),
+}
+
+impl std::fmt::Debug for XaSearch {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("XaSearch").finish_non_exhaustive()
+    }
+}
+
+impl Tracker {
+    pub(super) fn before_in_xa(&self, proxied: &Proxied, sent: Sent<'_>) -> Start {
+        let (pool, mut inquiries) = (&proxied.pool, self.inquiries.lock());
+        let role = Arc::clone(&inquiries.role);
+        let searcher = Searcher {
+            kind: Kind::of_client(sent.xid),
+            wait_limit: pool.lock_wait(),
+            reader: inquiries.reader,
+        };
+        inquiries.xa_search = None;
+        let Some(text) = sent.search_text(proxied, &role) else {
+            return Start::Now;
+        };
+        let values = values(sent.values.map(|values| (sent.types, values)));
+        let rows = match pool
+            .known_search_plan(text)
+            .map(|plan| plan.footprint(&values))
+        {
+            Some(footprint) if !pool.may_wait_in_xa(&footprint, &searcher) => {
+                drop(inquiries);
+                self.note_changes(&searcher, footprint);
+                return Start::Now;
+            }
+            Some(footprint) => Rows::Known(footprint),
+            None => Rows::Unplanned(text.sql.map(str::to_owned), text.is_prepared, values),
+        };
+        inquiries.xa_search = Some(XaSearch { searcher, rows });
+        Start::AfterWait
+    }
+
+    pub(super) async fn wait_in_xa(&self, proxied: &Proxied) -> Result<(), Error> {
+        let (search, role) = {
+            let mut inquiries = self.inquiries.lock();
+            (inquiries.xa_search.take(), Arc::clone(&inquiries.role))
+        };
+        let Some(XaSearch { searcher, rows }) = search else {
+            return Ok(());
+        };
+        let footprint = match rows {
+            Rows::Known(footprint) => footprint,
+            Rows::Unplanned(sql, is_prepared, values) => {
+                let (sql, role) = (sql.as_deref(), Some(&role));
+                let plan = proxied
+                    .pool
+                    .search_plan(Text {
+                        sql,
+                        is_prepared,
+                        role,
+                    })
+                    .await;
+                plan.footprint(&values)
+            }
+        };
+        proxied
+            .pool
+            .before_xa_statement(&footprint, &searcher)
+            .await?;
+        self.note_changes(&searcher, footprint);
+        Ok(())
+    }
+}
