@@ -58,6 +58,8 @@ pub struct Hider {
     pub has_committed: bool,
     /// They certainly are.
     pub is_visible: bool,
+    /// Its rows are unknown, so it may not have changed those.
+    pub is_assumed: bool,
 }
 
 /// Who hides some rows, or has done so since a certain time.
@@ -67,6 +69,44 @@ pub struct Hiders {
     pub list: Vec<Hider>,
     /// Others may have committed since that time.
     pub is_incomplete: bool,
+    /// A hash of the question.
+    pub search: u64,
+    /// The searcher must wait behind an equal search, even if the list is empty.
+    pub must_queue: bool,
+}
+
+impl Hiders {
+    /// Whether the searcher has anything to wait for.
+    #[must_use]
+    pub fn call_for_wait(&self) -> bool {
+        self.must_queue || !self.list.is_empty()
+    }
+
+    /// The rows in question, for a message.
+    #[must_use]
+    pub fn subject(&self) -> String {
+        match self.list.first().map_or("", |it| &it.table) {
+            "" => "rows".to_owned(),
+            table => format!("rows of {table}"),
+        }
+    }
+}
+
+impl Footprint {
+    /// The changes that this query has missed if it has not waited, and that a write of these rows overwrites.
+    #[must_use]
+    pub fn overwritten_by(&self, written: &RowSet) -> Option<RowSet> {
+        let read = self
+            .found
+            .iter()
+            .chain(&self.searched)
+            .find(|it| it.overlaps(written))?;
+        let mut both = written.clone();
+        both.columns
+            .retain(|it| read.has_all_columns || read.columns.contains(it));
+        both.known.extend(read.known.iter().cloned());
+        Some(both)
+    }
 }
 
 impl RowSet {
@@ -107,7 +147,7 @@ impl RowSet {
     }
 
     /// Adds the changes of another set of the same table and form.
-    fn merge(&mut self, other: Self) {
+    fn merge(&mut self, other: &Self) {
         let unite = |own: &mut Vec<u64>, more: &[u64]| {
             own.extend(more);
             own.sort_unstable();
@@ -151,7 +191,7 @@ impl Changes {
         for set in self.sets.drain(..) {
             let key = (set.table.clone(), set.form);
             match merged.get_mut(&key) {
-                Some(known) => known.merge(set),
+                Some(known) => known.merge(&set),
                 None => drop(merged.insert(key, set)),
             }
         }

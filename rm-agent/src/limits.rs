@@ -95,6 +95,12 @@ pub(crate) const SEARCH_ROUNDS: usize = 3;
 /// memory. A longer one may search and change any row.
 pub(crate) const MAX_DESCRIBED_BYTES: usize = 4 << 20;
 
+/// How many queries that have not waited an XA connection remembers for its next writes, and for how long.
+pub(crate) const XA_STALE_READS: (usize, Duration) = (64, Duration::from_secs(10));
+
+/// How long an agent tries to report the rows of a prepared XA branch.
+pub(crate) const XA_REPORT_PATIENCE: Duration = Duration::from_secs(600);
+
 /// How often a query runs while rollbacks keep changing its result.
 pub(crate) const SEARCH_ATTEMPTS: usize = 10;
 

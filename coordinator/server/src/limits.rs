@@ -121,8 +121,10 @@ pub const POOL_PATIENCE_MS: u64 = 2_000;
 pub(crate) const TURN_REVIEW: Duration = Duration::from_millis(50);
 /// The greatest head start that a search gets on the next one that has waited for the same writer.
 pub(crate) const SEARCH_HEAD_START_MS: u64 = 1_000;
-/// What is added to a head start in a queue of searches that write, because that takes longer in AT.
-pub(crate) const SEARCH_WRITE_MARGIN_MS: u64 = 25;
+/// The least head start in a queue of searches that write, and that on a search which has not waited.
+pub(crate) const SEARCH_TURN_MS: u64 = 100;
+/// How long it is remembered that a search was followed by a write.
+pub(crate) const SEARCH_REMEMBERED_MS: u64 = 10_000;
 /// How far the head starts of others may delay a search beyond the limit of its wait.
 pub(crate) const SEARCH_LATENESS: Duration = Duration::from_millis(250);
 /// How often an agent is told again that a table is busy, in milliseconds.

@@ -224,6 +224,7 @@ impl WrittenTables {
             quiet_us: question.watched.iter().map(quiet_us).collect(),
             remembered_us: micros(now - complete_since),
             hiders,
+            must_queue: false,
         }
     }
 

@@ -5531,6 +5531,11 @@ pub struct AskWriters {
     /// Asks for the transactions that hide some of these rows, or did so within `undone_within_us`.
     #[prost(message, repeated, tag = "5")]
     pub rows: ::prost::alloc::vec::Vec<RowSet>,
+    /// Asks whether this search of this transaction must queue. The hash is that of `AwaitWriters.search`.
+    #[prost(fixed64, tag = "6")]
+    pub search: u64,
+    #[prost(fixed64, tag = "7")]
+    pub xid: u64,
 }
 /// Describes rows of a table by some of their values. It may stand for further rows too. Names and values
 /// are hashed.
@@ -5643,6 +5648,10 @@ pub struct Writers {
     pub quiet_us: ::prost::alloc::vec::Vec<u64>,
     #[prost(message, repeated, tag = "5")]
     pub hiders: ::prost::alloc::vec::Vec<writers::Hider>,
+    /// The same search of another transaction is waiting, or has just gone on. So this one must send
+    /// `AwaitWriters` even if it has no writer to wait for.
+    #[prost(bool, tag = "6")]
+    pub must_queue: bool,
 }
 /// Nested message and enum types in `Writers`.
 pub mod writers {
@@ -5676,6 +5685,9 @@ pub mod writers {
         /// Its commit has been requested, so they may be visible already.
         #[prost(bool, tag = "5")]
         pub is_committing: bool,
+        /// It has reported to an earlier leader, so its rows are unknown.
+        #[prost(bool, tag = "6")]
+        pub is_assumed: bool,
     }
 }
 /// Another agent has written a table that this one was told is quiet. It is only advice.
@@ -5719,6 +5731,9 @@ pub struct AwaitWriters {
     /// The database's process id for an ordinary searcher's session, by which a cycle is recognized.
     #[prost(uint32, tag = "10")]
     pub pid: u32,
+    /// A hash of the search with its values, or 0.
+    #[prost(fixed64, tag = "11")]
+    pub search: u64,
 }
 /// Nested message and enum types in `AwaitWriters`.
 pub mod await_writers {

@@ -161,6 +161,7 @@ impl Rules for Sql<'_> {
             types: statement.types,
             may_search: statement.may_search
                 && (self.is_captured() || self.shared.mode == Mode::Xa),
+            is_write: statement.is_write,
             may_repeat: statement.may_repeat,
         };
         match self.tracker.before(&self.shared.branches(), sent) {

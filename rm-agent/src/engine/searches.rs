@@ -58,6 +58,7 @@ pub(crate) use self::{
     probe::{Draft, Render},
     versions::Cell,
     view::View,
+    xa::StaleReads,
 };
 use super::{
     AtPool, dialect::Dialect, planning::metadata_cache::MetadataCache,

@@ -269,7 +269,11 @@ impl Reader {
                 let done = convert::done(wire)?;
                 self.caller
                     .serves_branch(&context.state, done.xid, done.branch)?;
-                (context.lock_waits).note_done(&context.state.read(), (done.xid, done.branch));
+                (context.lock_waits).note_done(
+                    &context.state.read(),
+                    (done.xid, done.branch),
+                    context.clock.at(),
+                );
                 let ask = BranchAsk::Note(done.xid);
                 job(Command::BranchDone(done), ask)
             }

@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use accede_core::{Resource, State, Timestamp, Xid};
+use accede_core::{Resource, State, Xid};
 use accede_proto::v1::{
     AskWriters, AwaitWriters, AwaitedWriters, Empty, RowsHidden, branch_event::Body,
 };
@@ -65,7 +65,9 @@ impl Call {
             report.rows,
             clock::now(),
         );
-        context.lock_waits.note_hidden(xid, &tables);
+        context
+            .lock_waits
+            .note_hidden(xid, &tables, context.clock.at());
         let accept = move || self.session.push(self.tag, Body::Accepted(Empty {}));
         match until {
             None => accept(),
@@ -87,7 +89,9 @@ impl Call {
     fn answer(&self, state: &State, question: &AskWriters) {
         let (context, session, asker) = (&self.context, &self.session, self.asker());
         let now = (clock::now(), context.clock.at());
-        let writers = context.written_tables.answer(state, &asker, question, now);
+        let mut writers = context.written_tables.answer(state, &asker, question, now);
+        let search = (&self.resource, question.search);
+        writers.must_queue = context.lock_waits.must_queue(question.xid, search, now.1);
         session.push(self.tag, Body::Writers(writers));
     }
 
@@ -96,21 +100,13 @@ impl Call {
         convert::at_most("the list of writers", request.writers.len(), WRITERS_LISTED)?;
         let writers = request.writers.iter().map(|bits| convert::xid(*bits));
         let writers = writers.collect::<Checked<Vec<Xid>>>()?;
+        let since = self.context.clock.at();
+        let place = Place::of(&request, &self.resource, since);
         let table = match request.table {
             all if all.is_empty() => all,
             name => convert::name("table", name)?,
         };
         let (waits, wake) = (&self.context.lock_waits, Arc::new(Notify::new()));
-        let since = self.context.clock.at();
-        let place = request.place.map(|place| {
-            let arrived = Timestamp(since.0.saturating_sub(place.age_ms.into()));
-            Place::new(
-                (&self.resource, &table),
-                arrived,
-                &writers,
-                place.is_last_wait,
-            )
-        });
         let search = Search {
             resource: Arc::clone(&self.resource),
             table,

@@ -326,17 +326,21 @@ impl LockWaits {
     }
 
     /// Follows a local commit in a held session.
-    pub(crate) fn note_hidden(&self, xid: Xid, tables: &[TableId]) {
-        self.table.lock().searches.note_written(xid, tables);
+    pub(crate) fn note_hidden(&self, xid: Xid, tables: &[TableId], now: Timestamp) {
+        self.table.lock().searches.note_written(xid, tables, now);
+    }
+
+    pub(crate) fn must_queue(&self, xid: u64, search: (&Resource, u64), now: Timestamp) -> bool {
+        xid != 0 && (self.table.lock().searches).must_queue(xid, &(search.0.clone(), search.1), now)
     }
 
     /// Follows the report of a branch's local commit.
-    pub(crate) fn note_done(&self, state: &State, (xid, branch): (Xid, BranchId)) {
+    pub(crate) fn note_done(&self, state: &State, (xid, branch): (Xid, BranchId), now: Timestamp) {
         let searches = &mut self.table.lock().searches;
         if searches.has_head_start(xid)
             && let Some(branch) = state.transaction(xid).and_then(|it| it.branch(branch))
         {
-            searches.note_written(xid, &Vec::from_iter(branch.tables()));
+            searches.note_written(xid, &Vec::from_iter(branch.tables()), now);
         }
     }
 

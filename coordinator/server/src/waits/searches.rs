@@ -58,6 +58,7 @@ pub(crate) enum Stage {
 #[derive(Default)]
 pub(super) struct Searches {
     waiting: BTreeMap<SearchId, Search>,
+    subjects: spacing::Subjects,
     departed: BTreeMap<SearchId, spacing::Departure>,
     /// The searches whose locks may be in the way of a writer.
     obstructing: BTreeSet<SearchId>,
@@ -91,10 +92,8 @@ fn progress(transaction: &Transaction, resource: &Resource, is_hidden: bool) -> 
 }
 
 impl Searches {
-    pub(super) fn begin(&mut self, id: SearchId, search: Search) {
-        if let (Some(searcher), Some(_)) = (Xid::new(id.0), &search.place) {
-            self.end_head_starts(searcher, |_| true);
-        }
+    pub(super) fn begin(&mut self, id: SearchId, mut search: Search) {
+        self.enqueue(id.0, &mut search);
         self.waiting.insert(id, search);
     }
 

@@ -19,6 +19,7 @@ struct Hidden {
     xid: Xid,
     resource: Resource,
     reported: Instant,
+    is_assumed: bool,
     changes: Changes,
     /// Its entries in [`HiddenRows::counts`].
     tables: Vec<TableId>,
@@ -78,6 +79,9 @@ impl HiddenRows {
                 self.add((transaction, branch.resource()), everything, now);
             }
         }
+        for hidden in self.open.values_mut().flatten() {
+            hidden.is_assumed = true;
+        }
     }
 
     /// Returns the tables of the new rows.
@@ -105,6 +109,7 @@ impl HiddenRows {
                 xid: transaction.xid(),
                 resource: resource.clone(),
                 reported: now,
+                is_assumed: false,
                 changes: Changes::default(),
                 tables: Vec::new(),
             }),
@@ -184,6 +189,7 @@ impl HiddenRows {
             Some(Hider {
                 xid: hidden.xid.get(),
                 table: searched.table.clone(),
+                is_assumed: hidden.is_assumed,
                 age_us: micros(now - hidden.reported),
                 visible_us_ago: visible.map(|at| micros(now - at)),
                 is_committing: state.transaction(hidden.xid).is_some_and(|it| {

@@ -107,6 +107,10 @@ pub const TRANSACTION_ROLLBACK: &str = "40000";
 ///
 /// Remedy: roll back the local transaction, and repeat it with its reads.
 ///
+/// In held mode, a write has overwritten a change that an earlier query did not wait for.
+///
+/// Remedy: roll back the local transaction, and repeat it with its reads.
+///
 /// In held mode, PostgreSQL has reported a serialization failure. This error dooms the global
 /// transaction if the session must keep its snapshot. The session must keep it once an earlier
 /// local transaction has written or, with `--isolation repeatable-read`, has read.

@@ -98,6 +98,8 @@ pub struct Upcoming<'a> {
     pub values: Option<&'a [u8]>,
     /// It may search tables.
     pub may_search: bool,
+    /// Its first word shows that it writes.
+    pub is_write: bool,
     /// The session could send it again before the client gets any of its result.
     pub may_repeat: bool,
 }

@@ -217,11 +217,25 @@ impl Plan {
                 rows: inserted.clone(),
                 query,
             }));
-        let missed = if sought.is_lookup && !self.calls_routines {
+        let missed = if sought.is_lookup && !self.has_hidden_effects {
             &mut footprint.looked_up
         } else {
             &mut footprint.searched
         };
+        // A row with an existing key may have been deleted, and inserted again with other values.
+        let key = &sought.table.key;
+        let may_skip_new_rows = sought.is_referenced
+            || footprint
+                .proofs
+                .last()
+                .is_some_and(|it| it.rows == inserted);
+        if may_skip_new_rows && sought.filters.iter().any(|it| !key.contains(it)) {
+            let mut deleted = replaced(&[]);
+            deleted
+                .known
+                .retain(|it| key.iter().any(|name| column_hash(name) == it.name));
+            missed.push(deleted);
+        }
         missed.push(with_columns(
             inserted.clone(),
             Form::Updated,

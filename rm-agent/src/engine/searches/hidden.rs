@@ -4,7 +4,10 @@
 //! show](super::footprint) to the coordinator, which compares them with a search's. A writer's rows stay
 //! hidden until it has committed, so a question before the statement is enough.
 
-use std::time::{Duration, Instant};
+use std::{
+    hash::{DefaultHasher, Hash as _, Hasher as _},
+    time::{Duration, Instant},
+};
 
 use accede_proto::{
     Xid,
@@ -26,6 +29,17 @@ fn tables_of(rows: &[RowSet]) -> Vec<String> {
     tables.sort_unstable();
     tables.dedup();
     tables
+}
+
+fn identity(rows: &[RowSet]) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    for set in rows {
+        (&set.table, set.form, &set.columns).hash(&mut hasher);
+        set.known
+            .iter()
+            .for_each(|it| (it.name, &it.values).hash(&mut hasher));
+    }
+    hasher.finish()
 }
 
 impl<DB: Dialect> AtPool<DB> {
@@ -55,7 +69,16 @@ impl<DB: Dialect> AtPool<DB> {
 
     /// The transactions that hide some of these rows, or have done so after the time `since`. Returns `None`
     /// if the coordinator cannot be asked.
-    pub(crate) async fn hiders(&self, rows: &[RowSet], since: Option<Instant>) -> Option<Hiders> {
+    pub(crate) async fn hiders(&self, rows: &[RowSet], since: Instant) -> Option<Hiders> {
+        self.ask_hiders(rows, Some(since), None).await
+    }
+
+    async fn ask_hiders(
+        &self,
+        rows: &[RowSet],
+        since: Option<Instant>,
+        queued: Option<(Xid, u64)>,
+    ) -> Option<Hiders> {
         let (tables, until) = (tables_of(rows), clock::now());
         let from = since.unwrap_or(until);
         self.renew_quiet(&tables);
@@ -65,6 +88,8 @@ impl<DB: Dialect> AtPool<DB> {
         let question = AskWriters {
             rows: rows.to_vec(),
             watched: tables,
+            xid: queued.map_or(0, |it| it.0.as_u64()),
+            search: queued.map_or(0, |it| it.1),
             ..AskWriters::default()
         };
         let within = since.map(|at| clock::now() - at + limits::WRITERS_PATIENCE);
@@ -75,7 +100,9 @@ impl<DB: Dialect> AtPool<DB> {
         let (least, most) = (asked - from, clock::now() - from);
         let mut hiders = Hiders {
             is_incomplete: since.is_some() && Duration::from_micros(answer.remembered_us) < most,
-            ..Hiders::default()
+            search: queued.map_or(0, |it| it.1),
+            must_queue: answer.must_queue,
+            list: Vec::new(),
         };
         for hider in answer.hiders {
             let visible_for = hider.visible_us_ago.map(Duration::from_micros);
@@ -83,6 +110,7 @@ impl<DB: Dialect> AtPool<DB> {
                 hiders.list.push(Hider {
                     xid: Xid::from_u64(hider.xid)?,
                     table: hider.table,
+                    is_assumed: hider.is_assumed,
                     is_visible: visible_for.is_some(),
                     has_committed: visible_for.is_some() || hider.is_committing,
                     was_hidden: Duration::from_micros(hider.age_us) >= least
@@ -95,8 +123,14 @@ impl<DB: Dialect> AtPool<DB> {
 
     /// Like [`hiders`](Self::hiders) for the present, but without those that a proof rules out. That spares a
     /// search by key the wait for all rows whose keys the server has generated.
-    pub(crate) async fn present_hiders(&self, rows: &[RowSet], proofs: &[Proof]) -> Option<Hiders> {
-        let hiders = self.hiders(rows, None).await?;
+    pub(crate) async fn present_hiders(
+        &self,
+        xid: Option<Xid>,
+        rows: &[RowSet],
+        proofs: &[Proof],
+    ) -> Option<Hiders> {
+        let queued = xid.map(|xid| (xid, identity(rows)));
+        let hiders = self.ask_hiders(rows, None, queued).await?;
         let mut left = rows.to_vec();
         for Proof { rows, query } in proofs {
             if hiders.list.iter().any(|it| it.table == rows.table) && left.contains(rows) {
@@ -110,7 +144,7 @@ impl<DB: Dialect> AtPool<DB> {
         match left.len() {
             0 => Some(Hiders::default()),
             count if count == rows.len() => Some(hiders),
-            _ => self.hiders(&left, None).await,
+            _ => self.ask_hiders(&left, None, queued).await,
         }
     }
 
@@ -136,7 +170,7 @@ impl<DB: Dialect> AtPool<DB> {
             rows.extend([Form::Inserted, Form::Updated].map(with_form));
         }
         if !rows.is_empty()
-            && let Some(hiders) = self.hiders(&rows, Some(began)).await
+            && let Some(hiders) = self.hiders(&rows, began).await
             && hiders
                 .list
                 .iter()
@@ -152,12 +186,14 @@ impl<DB: Dialect> AtPool<DB> {
         }
     }
 
-    pub(super) fn request_for_hiders(&self, xid: Option<Xid>, hiders: &[Hider]) -> AwaitWriters {
+    pub(super) fn request_for_hiders(&self, xid: Option<Xid>, hiders: &Hiders) -> AwaitWriters {
         AwaitWriters {
             resource: self.resource().to_owned(),
             xid: xid.map_or(0, Xid::as_u64),
-            writers: hiders.iter().map(|it| it.xid.as_u64()).collect(),
+            writers: hiders.list.iter().map(|it| it.xid.as_u64()).collect(),
+            search: hiders.search,
             table: hiders
+                .list
                 .first()
                 .map(|it| it.table.clone())
                 .unwrap_or_default(),
@@ -172,7 +208,7 @@ impl<DB: Dialect> AtPool<DB> {
     pub(crate) async fn await_hiders(
         &self,
         (xid, pid): (Option<Xid>, u32),
-        hiders: &[Hider],
+        hiders: &Hiders,
         limit: Duration,
     ) -> Result<Option<Xid>, Refused> {
         let searcher = Searcher {

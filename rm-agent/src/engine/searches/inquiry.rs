@@ -223,7 +223,7 @@ impl<DB: Dialect> Inquiry<DB> {
     }
 
     async fn wait_for_current(&mut self, view: &View) -> Result<(), Error> {
-        for _ in 0..limits::SEARCH_ROUNDS {
+        for round in 0..limits::SEARCH_ROUNDS {
             let now = clock::now();
             let Some(matches) = self
                 .matches(
@@ -232,6 +232,7 @@ impl<DB: Dialect> Inquiry<DB> {
                         from: now,
                         until: now,
                     },
+                    round == 0,
                 )
                 .await?
             else {
@@ -305,7 +306,7 @@ impl<DB: Dialect> Inquiry<DB> {
                 Verdict::Undecided
             }
         };
-        let Some(mut matches) = self.matches(view, window).await? else {
+        let Some(mut matches) = self.matches(view, window, may_repeat).await? else {
             return Ok(standing(self));
         };
         let left = match self.fallback {
@@ -360,23 +361,31 @@ impl<DB: Dialect> Inquiry<DB> {
         }
     }
 
-    async fn matches(&self, view: &View, window: Window) -> Result<Option<Matches>, Error> {
+    /// Returns `None` if there is nothing to wait for. A statement that `may_queue` also waits behind its equals.
+    async fn matches(
+        &self,
+        view: &View,
+        window: Window,
+        may_queue: bool,
+    ) -> Result<Option<Matches>, Error> {
         let (pool, own) = (&self.pool, self.searcher.kind.xid());
         let is_relevant = |writer| {
             own.or(self.searcher.reader.enclosing) != Some(writer)
                 && !self.waiting.in_cycle.contains(&writer)
                 && own.is_none_or(|own| !pool.depends_on(own, writer))
         };
-        let writers = pool
-            .candidates((&self.plan.tables, window), is_relevant)
-            .await;
-        let mut writers = writers.map_err(Error::database(LOOKING))?;
-        if writers.is_empty() {
-            return Ok(None);
+        let queued = own
+            .filter(|_| may_queue)
+            .map(|own| (own, self.values.identity(&self.plan)));
+        let writers = pool.candidates((&self.plan.tables, window), queued, is_relevant);
+        let (mut writers, must_queue) = writers.await.map_err(Error::database(LOOKING))?;
+        let mut table = String::new();
+        if !writers.is_empty() {
+            let matching;
+            (matching, table) = self.comparison(view, &writers).matching(&self.plan).await;
+            writers.retain(|writer, _| matching.contains(writer));
         }
-        let (matching, table) = self.comparison(view, &writers).matching(&self.plan).await;
-        writers.retain(|writer, _| matching.contains(writer));
-        Ok((!writers.is_empty()).then_some(Matches { writers, table }))
+        Ok((must_queue || !writers.is_empty()).then_some(Matches { writers, table }))
     }
 
     fn request(&self, view: &View, matches: &Matches, until_undone: bool) -> AwaitWriters {
@@ -391,6 +400,7 @@ impl<DB: Dialect> Inquiry<DB> {
             table: matches.table.clone(),
             until_undone,
             holds_local_locks: view.holds_locks,
+            search: self.values.identity(&self.plan),
             ..AwaitWriters::default()
         }
     }

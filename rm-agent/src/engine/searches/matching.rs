@@ -126,16 +126,11 @@ impl<'a, DB: Dialect> Comparison<'a, DB> {
 
     /// A hash of a statement and its values.
     pub(super) fn identity(&self, plan: &Plan) -> u64 {
-        let mut hasher = DefaultHasher::new();
-        (plan.text_hash, self.parameters()).hash(&mut hasher);
-        hasher.finish()
+        self.values.identity(plan)
     }
 
     fn parameters(&self) -> Vec<Parameter> {
-        match self.values {
-            Values::Bound(arguments) => arguments.clone().map(DB::parameters).unwrap_or_default(),
-            Values::Relayed(all) => all.iter().map(Relayed::parameter).collect(),
-        }
+        self.values.parameters()
     }
 
     fn versions(
@@ -308,5 +303,21 @@ impl<'a, DB: Dialect> Comparison<'a, DB> {
             .ok()?;
         let writer = |row: &DB::Row| Xid::from_u64(DB::read_int(row, 0).ok()?.cast_unsigned());
         rows.iter().map(writer).collect()
+    }
+}
+
+impl<DB: Dialect> Values<DB> {
+    /// A hash of a statement with these values.
+    pub(super) fn identity(&self, plan: &Plan) -> u64 {
+        let mut hasher = DefaultHasher::new();
+        (plan.text_hash, self.parameters()).hash(&mut hasher);
+        hasher.finish()
+    }
+
+    fn parameters(&self) -> Vec<Parameter> {
+        match self {
+            Self::Bound(arguments) => arguments.clone().map(DB::parameters).unwrap_or_default(),
+            Self::Relayed(all) => all.iter().map(Relayed::parameter).collect(),
+        }
     }
 }

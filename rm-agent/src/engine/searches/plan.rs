@@ -48,7 +48,8 @@ pub(crate) struct Plan {
     /// The only table that its own text writes.
     target: Option<Arc<Object>>,
     described: OnceLock<Described>,
-    pub(super) calls_routines: bool,
+    /// A routine, a trigger or a cascade may have effects even if it finds no row.
+    pub(super) has_hidden_effects: bool,
     pub(crate) is_repeatable: bool,
     /// Row locks cover its only scan, whether it finds its rows or not, because it names them by key.
     pub(super) is_covered_by_locks: bool,
@@ -111,6 +112,7 @@ struct Reach {
     events: BTreeSet<(String, Event, bool)>,
     is_opaque: bool,
     has_effects: bool,
+    has_hidden_effects: bool,
     /// The names that must be looked up before the rest is known.
     missing: HashSet<Name>,
 }
@@ -134,7 +136,9 @@ impl Reach {
         }
         while let Some(mentions) = pending.pop() {
             reach.is_opaque |= mentions.is_opaque;
+            let is_own_text = std::ptr::eq(mentions, &search.mentions);
             reach.has_effects |= mentions.has_effects();
+            reach.has_hidden_effects |= mentions.has_effects() && !is_own_text;
             let searched = mentions.searched.iter().cloned().map(Name::Relation);
             for name in searched.chain(mentions.called.iter().cloned().map(Name::Routine)) {
                 if let Some(object) = reach.object(objects, name) {
@@ -146,7 +150,6 @@ impl Reach {
                 if let Some(object) = reach.object(objects, unqualified(name)) {
                     // The table may be newer than the cached facts.
                     let own = object.recorded_as.is_empty().then_some(name);
-                    let is_own_text = std::ptr::eq(mentions, &search.mentions);
                     let tables = object.recorded_as.iter().chain(own);
                     (reach.events).extend(tables.map(|it| (it.clone(), *event, is_own_text)));
                     reach
@@ -264,13 +267,10 @@ impl<DB: Dialect> AtPool<DB> {
         };
         reach.written.extend(reach.is_opaque.then(String::new));
         let mentions = &search.mentions;
-        let is_routine = |name: &String| {
-            (objects.get(&Name::Routine(name.clone()))).is_none_or(|it| !it.reads.is_empty())
-        };
         let mut plan = Plan {
             target: (mentions.written.first())
                 .and_then(|it| objects.get(&unqualified(&it.0)).cloned()),
-            calls_routines: mentions.called.iter().any(is_routine),
+            has_hidden_effects: reach.has_hidden_effects,
             events: reach.events,
             described: OnceLock::new(),
             relations: search.tables().filter_map(relation).collect(),

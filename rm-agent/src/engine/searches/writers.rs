@@ -109,13 +109,13 @@ impl<DB: Dialect> AtPool<DB> {
         Some((answer, asked))
     }
 
-    async fn list_at_coordinator(&self, tables: &[String], window: Window) -> Option<Listing> {
+    /// Also returns whether the search must queue.
+    async fn list_at_coordinator(
+        &self,
+        question: AskWriters,
+        window: Window,
+    ) -> Option<(Listing, bool)> {
         let within = clock::now() - window.from + limits::WRITERS_PATIENCE;
-        let question = AskWriters {
-            tables: tables.to_vec(),
-            watched: tables.to_vec(),
-            ..AskWriters::default()
-        };
         let (answer, asked) = self.ask_writers(question, within).await?;
         // The coordinator has answered at some time between `asked` and now.
         let now = clock::now();
@@ -139,7 +139,7 @@ impl<DB: Dialect> AtPool<DB> {
         }
         // Only a writer's later branches tell which values its rows had during the window.
         listing.retain(|(writer, _), _| in_window.contains(writer));
-        Some(listing)
+        Some((listing, answer.must_queue))
     }
 
     async fn list_in_database(&self, window: Window) -> Result<Listing, sqlx::Error> {
@@ -154,15 +154,23 @@ impl<DB: Dialect> AtPool<DB> {
     }
 
     /// The writers for which `is_relevant` holds, and whose rows in these tables may have been undecided
-    /// during the window.
+    /// during the window. Also returns whether the search that `queued` names must queue behind its equals.
     pub(super) async fn candidates(
         &self,
         (tables, window): (&[String], Window),
+        queued: Option<(Xid, u64)>,
         is_relevant: impl Fn(Xid) -> bool,
-    ) -> Result<Candidates, sqlx::Error> {
-        let mut listing = match self.list_at_coordinator(tables, window).await {
-            Some(listing) => listing,
-            None => Box::pin(self.list_in_database(window)).await?,
+    ) -> Result<(Candidates, bool), sqlx::Error> {
+        let question = AskWriters {
+            tables: tables.to_vec(),
+            watched: tables.to_vec(),
+            xid: queued.map_or(0, |it| it.0.as_u64()),
+            search: queued.map_or(0, |it| it.1),
+            ..AskWriters::default()
+        };
+        let (mut listing, must_queue) = match self.list_at_coordinator(question, window).await {
+            Some(listed) => listed,
+            None => (Box::pin(self.list_in_database(window)).await?, false),
         };
         let xid = |id: &RecordId| Xid::from_u64(id.0.cast_unsigned());
         listing.retain(|id, _| xid(id).is_some_and(&is_relevant));
@@ -175,6 +183,6 @@ impl<DB: Dialect> AtPool<DB> {
                 candidates.entry(xid).or_default().push(record);
             }
         }
-        Ok(candidates)
+        Ok((candidates, must_queue))
     }
 }

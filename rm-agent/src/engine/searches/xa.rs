@@ -3,12 +3,14 @@
 //! Unlike a held session, a branch cannot see the earlier branches of its own transaction, and a wait for
 //! those would never end. Such a statement is refused.
 
+use std::{collections::VecDeque, time::Instant};
+
 use accede_proto::{
     Xid,
-    rows::{Changes, Footprint, Hider},
+    rows::{Changes, Footprint, Hiders},
     v1::{AwaitWriters, RowSet},
 };
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use super::{AtPool, Dialect, Searcher, waiting::Waiting};
 use crate::{
@@ -28,16 +30,50 @@ fn wanted(footprint: &Footprint, searcher: &Searcher) -> Vec<RowSet> {
     all.filter(|_| waits).cloned().collect()
 }
 
-fn subject(hider: &Hider) -> String {
-    match &*hider.table {
-        "" => "rows".to_owned(),
-        table => format!("rows of {table}"),
+/// The latest queries that have not waited, oldest first.
+#[derive(Debug, Default)]
+pub(crate) struct StaleReads(VecDeque<(Footprint, Instant)>);
+
+impl StaleReads {
+    /// Follows a statement. If it is a write, this returns the changes that it must not overwrite, each with the
+    /// time of the query that may have missed them.
+    pub(crate) fn note(
+        &mut self,
+        footprint: &Footprint,
+        searcher: &Searcher,
+    ) -> Vec<(RowSet, Instant)> {
+        let (reads, now, mut missed) = (&mut self.0, clock::now(), Vec::new());
+        if searcher.kind.xid().is_some() || searcher.reader.waits {
+            return missed;
+        }
+        reads.retain(|(_, at)| now < *at + limits::XA_STALE_READS.1);
+        for written in &footprint.overwritten {
+            let mut overlaps = reads
+                .iter()
+                .rev()
+                .filter_map(|(read, at)| Some((read.overwritten_by(written)?, *at)));
+            missed.extend(overlaps.next());
+        }
+        match (footprint.changed.is_empty(), footprint.found.is_empty()) {
+            (false, _) => {}
+            (true, false) => reads.push_back((footprint.clone(), now)),
+            // It locks its rows, and so sees their latest values.
+            (true, true) => reads.retain(|(read, _)| {
+                let mut locked = footprint.searched.iter().chain(&footprint.looked_up);
+                !locked.any(|it| read.found.iter().any(|found| found.table == it.table))
+            }),
+        }
+        reads.drain(..reads.len().saturating_sub(limits::XA_STALE_READS.0));
+        missed
     }
 }
 
 impl<DB: Dialect> AtPool<DB> {
-    /// Whether [`before_xa_statement`](Self::before_xa_statement) has anything to do.
+    /// Whether a statement may have to wait, or to be [checked](Self::check_stale_reads).
     pub(crate) fn may_wait_in_xa(&self, footprint: &Footprint, searcher: &Searcher) -> bool {
+        if searcher.kind.xid().is_none() && !searcher.reader.waits {
+            return !footprint.overwritten.is_empty();
+        }
         let tables = Vec::from_iter(wanted(footprint, searcher).into_iter().map(|it| it.table));
         self.renew_quiet(&tables);
         !tables.is_empty() && self.quiet(&tables).is_none_or(|it| it.until < clock::now())
@@ -56,8 +92,8 @@ impl<DB: Dialect> AtPool<DB> {
         }
         let deadline = clock::now() + searcher.wait_limit;
         let hiders = loop {
-            match self.present_hiders(&rows, &footprint.proofs).await {
-                Some(hiders) => break hiders.list,
+            match self.present_hiders(xid, &rows, &footprint.proofs).await {
+                Some(hiders) => break hiders,
                 // Ordinary work must go on without the coordinator.
                 None if xid.is_none() => return Ok(()),
                 None if clock::now() < deadline => sleep(limits::BLOCKED_AGAIN).await,
@@ -68,55 +104,103 @@ impl<DB: Dialect> AtPool<DB> {
                 }
             }
         };
-        match hiders.iter().find(|it| Some(it.xid) == xid) {
-            Some(own) => Err(Error::Statement {
+        match hiders.list.iter().find(|it| Some(it.xid) == xid) {
+            Some(own) if own.is_assumed => {
+                let message = "the coordinator has restarted or changed its leader since this transaction's \
+                               earlier XA branch, whose rows this statement may miss; retry the global transaction";
+                Err(Refused::new(RefusalCode::HolderBlocked, message).into())
+            }
+            Some(_) => Err(Error::Statement {
                 part: format!(
                     "it may search {} that an earlier XA branch of this transaction has changed, which stay \
                      invisible until the global commit",
-                    subject(own)
+                    hiders.subject()
                 ),
                 advice: "run both statements in one local transaction, or use AT or held sessions"
                     .to_owned(),
             }),
-            None if hiders.is_empty() => Ok(()),
-            None => Ok(self.await_prepared(&hiders, searcher).await?),
+            None if hiders.call_for_wait() => {
+                Ok(self.await_prepared(&hiders, searcher).await.map(drop)?)
+            }
+            None => Ok(()),
         }
     }
 
-    /// The coordinator does not see who blocks a branch. So if a writer is blocked after the first second, it
-    /// is taken to wait for the searcher.
-    async fn await_prepared(&self, hiders: &[Hider], searcher: &Searcher) -> Result<(), Refused> {
-        let (limit, mut request) = (
-            searcher.wait_limit,
-            self.request_for_hiders(searcher.kind.xid(), hiders),
-        );
-        let first = limit.min(limits::SEARCH_PATIENCE);
+    /// Precedes a write that would overwrite these changes, and fails if one of them commits.
+    pub(crate) async fn check_stale_reads(
+        &self,
+        missed: Vec<(RowSet, Instant)>,
+        searcher: &Searcher,
+    ) -> Result<(), Refused> {
+        for (rows, at) in missed {
+            let mut hiders = self.hiders(&[rows], at).await.unwrap_or_default();
+            hiders
+                .list
+                .retain(|it| it.was_hidden && Some(it.xid) != searcher.reader.enclosing);
+            if hiders.call_for_wait() {
+                let undone = self.await_prepared(&hiders, searcher).await?;
+                if let Some(writer) = hiders
+                    .list
+                    .iter()
+                    .find(|it| !undone.contains(&it.xid.as_u64()))
+                {
+                    let message = format!(
+                        "the global transaction {} has committed a change of {} that an earlier query did not \
+                         see; read again, and retry the local transaction",
+                        writer.xid,
+                        hiders.subject()
+                    );
+                    return Err(Refused::new(RefusalCode::HolderBlocked, message));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the writers that have rolled back. The coordinator does not see who blocks a branch, so one that
+    /// is blocked after the first second is taken to wait for the searcher.
+    async fn await_prepared(
+        &self,
+        hiders: &Hiders,
+        searcher: &Searcher,
+    ) -> Result<Vec<u64>, Refused> {
+        let (limit, mut undone) = (searcher.wait_limit, Vec::new());
+        let mut request = self.request_for_hiders(searcher.kind.xid(), hiders);
         let mut waiting = Waiting::new(limit, limit);
-        for (patience, holds_local_locks) in [(first, false), (limit, true)] {
+        for (patience, holds_local_locks) in
+            [(limit.min(limits::SEARCH_PATIENCE), false), (limit, true)]
+        {
             waiting.set_patience(patience);
             let asked = AwaitWriters {
                 holds_local_locks,
                 ..request.clone()
             };
             let left = waiting.wait((self, searcher), asked).await?;
+            undone.extend(left.undone);
             if left.undecided.is_empty() || left.is_searcher_decided {
-                return Ok(());
+                return Ok(undone);
             }
             request.writers = left.undecided;
         }
-        let what = format!("this statement's search may match {}", subject(&hiders[0]));
+        let what = format!("this statement's search may match {}", hiders.subject());
         Err(waiting.refusal(request.writers[0], &what))
     }
 
     /// Follows the registration of a branch.
     pub(crate) async fn report_xa_branch(&self, xid: Xid, changes: Changes) {
-        // Only a lost leader does not respond, and the next one assumes that the branch hides all rows.
-        if !changes.sets().is_empty()
-            && let Err(error) = self
-                .report_hidden(xid, changes.into_sets(), self.lock_wait())
-                .await
-        {
-            tracing::debug!(%xid, %error, "could not report the rows of an XA branch");
+        if changes.sets().is_empty() {
+            return;
         }
+        // The branch is prepared, so its commit must not fail. The report goes on during a longer outage.
+        let pool = self.clone();
+        let report = tokio::spawn(async move {
+            if let Err(error) = pool
+                .report_hidden(xid, changes.into_sets(), limits::XA_REPORT_PATIENCE)
+                .await
+            {
+                tracing::warn!(%xid, %error, "could not report the rows of an XA branch, so searches may miss them");
+            }
+        });
+        let _ = timeout(self.lock_wait(), report).await;
     }
 }

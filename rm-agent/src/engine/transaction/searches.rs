@@ -12,7 +12,7 @@ use crate::{
         dialect::{Dialect, Step, Steps},
         pool::{AtPool, connection::PooledConnection},
         reads::Basis,
-        searches::{Inquiry, Plan, Reader, Searcher, Text, Values, Verdict},
+        searches::{Inquiry, Plan, Reader, Searcher, StaleReads, Text, Values, Verdict},
     },
     error::{Error, is_retryable},
     limits,
@@ -48,13 +48,15 @@ impl<DB: Dialect> AtPool<DB> {
     pub(crate) async fn search_in_xa(
         &self,
         statement: &Statement<DB>,
-        kind: Kind,
+        (kind, stale_reads): (Kind, &mut StaleReads),
     ) -> Result<Vec<RowSet>, Error> {
         let Some(searcher) = self.searcher(kind) else {
             return Ok(Vec::new());
         };
         let plan = self.search_plan(statement.search_text()).await;
         let footprint = plan.footprint(&statement.values());
+        self.check_stale_reads(stale_reads.note(&footprint, &searcher), &searcher)
+            .await?;
         self.before_xa_statement(&footprint, &searcher).await?;
         Ok(footprint.changed)
     }

@@ -19,7 +19,7 @@ use crate::{
         dialect::Concurrent,
         phase_two::finish::BranchKey,
         pool::{AtPool, replaceable::Replaceable},
-        transaction::{AtTransaction, retry, writes::Writes},
+        transaction::{AtTransaction, branch::Branch, retry, writes::Writes},
     },
     error::Error,
 };
@@ -209,7 +209,7 @@ impl<DB: Concurrent> XaPool<DB> {
 
     async fn begin_as(&self, kind: Kind) -> Result<XaTransaction<DB>, sqlx::Error> {
         let writes = Writes::of_transaction(kind);
-        let kind = match kind {
+        let checked_as = match kind {
             // The database keeps an XA branch's locks, so an ordinary write needs no check.
             Kind::Plain | Kind::Ordinary => Kind::Plain,
             Kind::ReadOnly => kind,
@@ -223,8 +223,9 @@ impl<DB: Concurrent> XaPool<DB> {
                 .into());
             }
         };
-        let pooled = Box::pin(self.at.acquire_for(kind)).await?;
-        let connection = XaConnection::new(self.at.clone(), pooled, kind, writes);
+        let pooled = Box::pin(self.at.acquire_for(checked_as)).await?;
+        let branch = Branch::new(checked_as, &self.at, Ending::Prepared);
+        let connection = XaConnection::new(self.at.clone(), pooled, (kind, branch), writes);
         Ok(XaTransaction(Box::new(connection)))
     }
 

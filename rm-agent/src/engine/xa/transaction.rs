@@ -6,16 +6,14 @@ use accede_proto::{Xid, rows::Changes};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use sqlx::Either;
 
-use super::{
-    Ending,
-    statement::{Text, Writes},
-};
+use super::statement::{Text, Writes};
 use crate::{
     at::savepoint::SavepointCommand,
     context::Kind,
     engine::{
         dialect::{Concurrent, Step, Steps},
         pool::{AtPool, connection::PooledConnection},
+        searches::StaleReads,
         transaction::{
             branch::Branch,
             broken_by, fail_with,
@@ -103,6 +101,7 @@ pub struct XaConnection<DB: Concurrent> {
     /// `None` outside a global transaction.
     pub(crate) branch: Option<Branch<DB>>,
     kind: Kind,
+    stale_reads: StaleReads,
     /// The rows that the branch's statements may have changed.
     changes: Changes,
     /// A statement has written, or may have done so.
@@ -134,16 +133,16 @@ impl<DB: Concurrent> XaConnection<DB> {
     pub(super) fn new(
         at: AtPool<DB>,
         pooled: PooledConnection<DB>,
-        kind: Kind,
+        (kind, branch): (Kind, Option<Branch<DB>>),
         writes: Reported,
     ) -> Self {
-        let branch = Branch::new(kind, &at, Ending::Prepared);
         Self {
             at,
             pooled,
             state: State::Idle,
             branch,
             kind,
+            stale_reads: StaleReads::default(),
             changes: Changes::default(),
             has_written: false,
             retryable: false,
@@ -258,7 +257,11 @@ impl<DB: Concurrent> XaConnection<DB> {
             self.writes.begin_work()?;
         }
         if matches!(self.state, State::Idle | State::Open) && savepoint.is_none() {
-            let searched = Box::pin(self.at.search_in_xa(&statement, self.kind)).await;
+            let searched = Box::pin(
+                self.at
+                    .search_in_xa(&statement, (self.kind, &mut self.stale_reads)),
+            )
+            .await;
             let changed = searched.inspect_err(|error| self.retryable = error.is_retryable())?;
             self.changes.extend(changed);
         }

@@ -7,7 +7,7 @@ use std::{
 
 use accede_proto::{
     Xid,
-    rows::{Footprint, Hider, Hiders, Proof},
+    rows::{Footprint, Hiders, Proof},
     v1::RowSet,
 };
 use sqlx::Postgres;
@@ -59,12 +59,17 @@ impl Proxied {
     /// The transactions that hide some of these rows, or have done so after the time `since`. Returns `None`
     /// if the coordinator cannot be asked.
     pub async fn hiders(&self, rows: &[RowSet], since: Instant) -> Option<Hiders> {
-        self.pool.hiders(rows, Some(since)).await
+        self.pool.hiders(rows, since).await
     }
 
     /// The same for the present, without those that a proof rules out.
-    pub async fn present_hiders(&self, rows: &[RowSet], proofs: &[Proof]) -> Option<Hiders> {
-        self.pool.present_hiders(rows, proofs).await
+    pub async fn present_hiders(
+        &self,
+        xid: Option<Xid>,
+        rows: &[RowSet],
+        proofs: &[Proof],
+    ) -> Option<Hiders> {
+        self.pool.present_hiders(xid, rows, proofs).await
     }
 
     /// Follows a write of these rows that has met a duplicate key, in a transaction that began at this time.
@@ -86,7 +91,7 @@ impl Proxied {
     pub async fn await_hiders(
         &self,
         searcher: (Option<Xid>, u32),
-        hiders: &[Hider],
+        hiders: &Hiders,
         limit: Duration,
     ) -> Result<Option<Xid>, Error> {
         Ok(self.pool.await_hiders(searcher, hiders, limit).await?)

@@ -12,7 +12,9 @@ use crate::{
     context::Kind,
     engine::{
         reads::sources::table_hash,
-        searches::{Inquiry, Plan, Reader, Relayed, Searcher, Text, Values, Verdict, View},
+        searches::{
+            Inquiry, Plan, Reader, Relayed, Searcher, StaleReads, Text, Values, Verdict, View,
+        },
     },
     error::Error,
     limits,
@@ -25,6 +27,7 @@ pub(super) struct Inquiries {
     /// The role with which the client has logged in.
     pub(super) role: Arc<str>,
     pub(super) reader: Reader,
+    pub(super) stale_reads: StaleReads,
     pub(super) xa_search: Option<XaSearch>,
     view: View,
     /// The transaction of `view` has ended.
@@ -157,7 +160,9 @@ impl Inquiries {
 impl Tracker {
     /// Follows `SET accede.reads`, or with `true` also `SET accede.xid`. Either begins other work.
     pub fn set_reads(&self, wait: bool) {
-        self.inquiries.lock().reader = Reader::of_client(wait);
+        let mut inquiries = self.inquiries.lock();
+        (inquiries.reader, inquiries.stale_reads) =
+            (Reader::of_client(wait), StaleReads::default());
     }
 
     /// Whether the review of the latest searches is likely to wait for a writer, if one matches.

@@ -1,7 +1,11 @@
 //! Follows the statements of a client's local transaction: takes their turns at rows, and remembers what
 //! they have read.
 
-use std::{collections::BTreeSet, sync::Arc, time::Instant};
+use std::{
+    collections::BTreeSet,
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 use accede_proto::{
     Xid,
@@ -52,6 +56,8 @@ pub struct Sent<'a> {
     pub types: &'a [u8],
     /// It may search tables that have undecided rows.
     pub may_search: bool,
+    /// Its first word shows that it writes.
+    pub is_write: bool,
     /// The proxy could send it again before the client gets any of its result.
     pub may_repeat: bool,
 }
@@ -243,6 +249,7 @@ impl Tracker {
                 values: deferred.values.as_deref(),
                 types: &deferred.types,
                 may_search: deferred.may_search,
+                is_write: false,
                 may_repeat: deferred.may_repeat,
             };
             let (access, role) = (
@@ -272,6 +279,12 @@ impl Tracker {
         let turns = std::mem::take(&mut self.open.lock().turns);
         Waiting(self, turns).1.wait().await?;
         self.wait_in_advance().await
+    }
+
+    /// Shortens a wait to the client's own timeouts.
+    pub(super) fn cap(&self, limit: Duration) -> Duration {
+        let limit = self.timeouts.lock().cap(limit);
+        self.open.lock().turns.timeouts.cap(limit)
     }
 
     pub(super) fn note_changes(&self, searcher: &Searcher, footprint: Footprint) {

@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 
-use accede_proto::rows::Footprint;
+use accede_proto::{rows::Footprint, v1::RowSet};
 use sqlx::Postgres;
 
 use super::{Proxied, Sent, Start, Tracker, hidden::values};
 use crate::{
     context::Kind,
-    engine::searches::{Searcher, Text, Values},
+    engine::searches::{Searcher, StaleReads, Text, Values},
     error::Error,
 };
 
@@ -32,15 +32,27 @@ impl std::fmt::Debug for XaSearch {
 
 impl Tracker {
     pub(super) fn before_in_xa(&self, proxied: &Proxied, sent: Sent<'_>) -> Start {
+        let wait_limit = self.cap(proxied.pool.lock_wait());
         let (pool, mut inquiries) = (&proxied.pool, self.inquiries.lock());
         let role = Arc::clone(&inquiries.role);
         let searcher = Searcher {
             kind: Kind::of_client(sent.xid),
-            wait_limit: pool.lock_wait(),
+            wait_limit,
             reader: inquiries.reader,
         };
         inquiries.xa_search = None;
         let Some(text) = sent.search_text(proxied, &role) else {
+            drop(inquiries);
+            if sent.is_write && pool.guards_searches() {
+                let changed = Vec::from_iter(RowSet::in_all_forms(""));
+                self.note_changes(
+                    &searcher,
+                    Footprint {
+                        changed,
+                        ..Footprint::default()
+                    },
+                );
+            }
             return Start::Now;
         };
         let values = values(sent.values.map(|values| (sent.types, values)));
@@ -49,6 +61,7 @@ impl Tracker {
             .map(|plan| plan.footprint(&values))
         {
             Some(footprint) if !pool.may_wait_in_xa(&footprint, &searcher) => {
+                inquiries.stale_reads.note(&footprint, &searcher);
                 drop(inquiries);
                 self.note_changes(&searcher, footprint);
                 return Start::Now;
@@ -83,6 +96,15 @@ impl Tracker {
                 plan.footprint(&values)
             }
         };
+        let missed = self
+            .inquiries
+            .lock()
+            .stale_reads
+            .note(&footprint, &searcher);
+        if let Err(refused) = proxied.pool.check_stale_reads(missed, &searcher).await {
+            self.inquiries.lock().stale_reads = StaleReads::default();
+            return Err(refused.into());
+        }
         proxied
             .pool
             .before_xa_statement(&footprint, &searcher)

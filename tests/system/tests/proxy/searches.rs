@@ -389,6 +389,39 @@ async fn search_for_its_own_prepared_rows_is_refused(server: Server) -> Result<(
     Ok(())
 }
 
+async fn page_cannot_overwrite_a_hidden_change(server: Server) -> Result<()> {
+    let shop = Shop::new(server, TABLES).await?;
+    for ((writing, searching), balance) in pairs(&shop).into_iter().zip([70, 40]) {
+        let spend = "UPDATE customer SET balance = balance - 30 WHERE id = 1";
+        let (writer, has_read) = (
+            undecided(&shop, writing, &[spend]).await?,
+            tokio::sync::Notify::new(),
+        );
+        let page = searching.run_page(Style::ALL[1], |results: &[Vec<i64>]| match results {
+            [] => Some(step(BALANCE, &[])),
+            [read] => {
+                has_read.notify_one();
+                Some(step(
+                    "UPDATE customer SET balance = ? WHERE id = 1",
+                    &[read[0] - 10],
+                ))
+            }
+            _ => None,
+        });
+        let (saved, committed) = tokio::join!(page, async {
+            has_read.notified().await;
+            shop.commit(writer).await
+        });
+        assert_eq!(committed?, Status::Committed);
+        assert!(accede_rm_agent::is_retryable(&saved.unwrap_err()));
+        assert_eq!(
+            shop.database.run(steps(&[step(BALANCE, &[])])).await?,
+            [[balance]]
+        );
+    }
+    Ok(())
+}
+
 async fn search_waits_exactly_for_the_rows_that_match(server: Server) -> Result<()> {
     check_cases(server, TABLES, CASES).await
 }
@@ -525,9 +558,11 @@ on_server!(held, super::Server::Held;
     generated_requests_equal_a_direct_connection
     requests_that_insert_and_then_count_both_commit
     requests_that_wait_for_one_writer_take_different_numbers
+    page_cannot_overwrite_a_hidden_change
 );
 on_server!(xa, super::Server::Xa;
     generated_requests_equal_a_direct_connection
     requests_that_wait_for_one_writer_take_different_numbers
     search_for_its_own_prepared_rows_is_refused
+    page_cannot_overwrite_a_hidden_change
 );

@@ -3,42 +3,52 @@
 //! Requests that read `max(number)` and then insert the next number seldom collide on a direct connection.
 //! If they all resumed at their writer's decision, they would all take the same number. So each gets the
 //! head start with which it has arrived. That ends early once it has written the table, and those behind it
-//! then wait for its decision too.
+//! then wait for its decision too. A search that arrives just then joins the queue of those that equal it.
+
+use std::collections::{BTreeSet, HashMap};
 
 use accede_core::{Resource, TableId, Timestamp, Xid};
+use accede_proto::v1::AwaitWriters;
 
 use super::{Search, SearchId, Searches};
-use crate::limits::{SEARCH_HEAD_START_MS, SEARCH_WRITE_MARGIN_MS};
+use crate::limits::{SEARCH_HEAD_START_MS, SEARCH_REMEMBERED_MS, SEARCH_TURN_MS};
 
-/// A search's place among those that wait for the same writers.
+/// Identifies a search with its values.
+type Subject = (Resource, u64);
+
+/// A search's place among those that equal it, or wait for the same writers.
 #[derive(Clone)]
 pub(crate) struct Place {
+    subject: Subject,
     /// `None` if the statement may search any table.
     table: Option<TableId>,
     arrived: Timestamp,
     /// All writers that it has waited for.
-    awaited: Vec<Xid>,
+    awaited: BTreeSet<Xid>,
     /// It goes on even if writers are still undecided at its limit.
     pub(super) is_last_wait: bool,
 }
 
 impl Place {
-    pub(crate) fn new(
-        (resource, table): (&Resource, &str),
-        arrived: Timestamp,
-        writers: &[Xid],
-        is_last_wait: bool,
-    ) -> Self {
-        Self {
+    pub(crate) fn of(request: &AwaitWriters, resource: &Resource, now: Timestamp) -> Option<Self> {
+        let (place, table) = (request.place?, &request.table);
+        Some(Self {
+            subject: (resource.clone(), request.search),
             table: (!table.is_empty()).then(|| TableId::new(resource, table.as_bytes())),
-            arrived,
-            awaited: writers.to_vec(),
-            is_last_wait,
-        }
+            arrived: Timestamp(now.0.saturating_sub(place.age_ms.into())),
+            awaited: request
+                .writers
+                .iter()
+                .copied()
+                .filter_map(Xid::new)
+                .collect(),
+            is_last_wait: place.is_last_wait,
+        })
     }
 
     fn shares_queue(&self, other: &Self) -> bool {
-        self.table == other.table && self.awaited.iter().any(|it| other.awaited.contains(it))
+        self.subject.1 != 0 && self.subject == other.subject
+            || self.table == other.table && !self.awaited.is_disjoint(&other.awaited)
     }
 }
 
@@ -48,7 +58,100 @@ pub(super) struct Departure {
     at: Timestamp,
 }
 
+/// The searches that have waited lately.
+#[derive(Default)]
+pub(super) struct Subjects {
+    known: HashMap<Subject, History>,
+    cleaned: Timestamp,
+}
+
+struct History {
+    table: Option<TableId>,
+    waited: Timestamp,
+    /// The last transaction that has written the table after this search, and when.
+    written: Option<(Xid, Timestamp)>,
+}
+
+impl History {
+    /// The writer whose rows a search that has just begun may have missed.
+    fn recent_writer(&self, searcher: u64, now: Timestamp) -> Option<Xid> {
+        let (writer, at) = self.written?;
+        (writer.get() != searcher && now.since(at) < SEARCH_TURN_MS).then_some(writer)
+    }
+}
+
+impl Search {
+    fn wait_behind(&mut self, writer: Xid) {
+        if !self.writers.contains(&writer) {
+            self.writers.push(writer);
+        }
+        if let Some(place) = &mut self.place {
+            place.awaited.insert(writer);
+        }
+        (self.outcome.is_overtaken, self.is_ready) = (true, false);
+    }
+}
+
 impl Searches {
+    /// Whether a transaction's search must wait for its turn, even if it meets no undecided row.
+    pub(in crate::waits) fn must_queue(
+        &self,
+        searcher: u64,
+        subject: &Subject,
+        now: Timestamp,
+    ) -> bool {
+        let Some(history) = self.subjects.known.get(subject) else {
+            return false;
+        };
+        let mut departed = self
+            .departed
+            .iter()
+            .filter(|(_, it)| it.place.subject == *subject);
+        let is_same = |search: &Search| {
+            search
+                .place
+                .as_ref()
+                .is_some_and(|it| it.subject == *subject)
+        };
+        !departed.clone().any(|(id, _)| id.0 == searcher)
+            && (history.recent_writer(searcher, now).is_some()
+                || departed.any(|(_, it)| now.since(it.at) < SEARCH_TURN_MS)
+                || self.waiting.values().any(is_same))
+    }
+
+    pub(super) fn enqueue(&mut self, searcher: u64, search: &mut Search) {
+        let (Some(place), now) = (&mut search.place, search.since) else {
+            return;
+        };
+        let Subjects { known, cleaned } = &mut self.subjects;
+        if now.since(*cleaned) >= SEARCH_REMEMBERED_MS {
+            known.retain(|_, it| now.since(it.waited) < SEARCH_REMEMBERED_MS);
+            *cleaned = now;
+        }
+        if place.subject.1 != 0 {
+            let history = known.entry(place.subject.clone()).or_insert(History {
+                table: place.table,
+                waited: now,
+                written: None,
+            });
+            if place.awaited.is_empty() {
+                place.table = history.table;
+            }
+            history.waited = now;
+            let writer = history.recent_writer(searcher, now);
+            if let Some(writer) = writer.filter(|it| !search.writers.contains(it)) {
+                search.wait_behind(writer);
+            }
+        }
+        if let Some(searcher) = Xid::new(searcher) {
+            self.end_head_starts(searcher, |_| true);
+        }
+    }
+
+    fn leads_to_writes(&self, place: &Place) -> bool {
+        (self.subjects.known.get(&place.subject)).is_some_and(|it| it.written.is_some())
+    }
+
     /// The searches in the same queue, apart from those of one global transaction.
     fn queue_of(&mut self, (searcher, place): (u64, &Place)) -> impl Iterator<Item = &mut Search> {
         let all = self.waiting.iter_mut();
@@ -85,9 +188,14 @@ impl Searches {
         let departures = self.departed.iter().filter(|(ahead, departure)| {
             (id.0 == 0 || ahead.0 != id.0) && departure.place.shares_queue(place)
         });
-        let margin = u64::from(search.outcome.is_overtaken) * SEARCH_WRITE_MARGIN_MS;
+        let takes_turns = search.outcome.is_overtaken || self.leads_to_writes(place);
         let left = |(_, departure): (_, &Departure)| {
-            let head_start = place.arrived.since(departure.place.arrived) + margin;
+            let distance = place.arrived.since(departure.place.arrived);
+            let head_start = match () {
+                () if place.awaited.is_empty() => SEARCH_TURN_MS,
+                () if takes_turns => distance.max(SEARCH_TURN_MS),
+                () => distance,
+            };
             (departure.at.plus(head_start.min(SEARCH_HEAD_START_MS))).since(now)
         };
         departures.map(left).max().unwrap_or(0)
@@ -102,7 +210,10 @@ impl Searches {
             }
         }
         self.wake_next((id.0, &place));
-        self.departed.insert(id, Departure { place, at: now });
+        // Otherwise a steady stream of queries would keep each other waiting.
+        if !place.awaited.is_empty() || self.leads_to_writes(&place) {
+            self.departed.insert(id, Departure { place, at: now });
+        }
     }
 
     /// Removes the departures of a transaction for which `has_ended` holds, and wakes those behind them.
@@ -121,18 +232,19 @@ impl Searches {
     }
 
     /// Follows a local commit. `tables` lists what it has written.
-    pub(in crate::waits) fn note_written(&mut self, writer: Xid, tables: &[TableId]) {
+    pub(in crate::waits) fn note_written(
+        &mut self,
+        writer: Xid,
+        tables: &[TableId],
+        now: Timestamp,
+    ) {
         let is_written = |place: &Place| place.table.is_none_or(|table| tables.contains(&table));
         for ahead in self.end_head_starts(writer, is_written) {
+            if let Some(history) = self.subjects.known.get_mut(&ahead.subject) {
+                history.written = Some((writer, now));
+            }
             for search in self.queue_of((writer.get(), &ahead)) {
-                if !search.writers.contains(&writer) {
-                    search.writers.push(writer);
-                }
-                search
-                    .place
-                    .iter_mut()
-                    .for_each(|it| it.awaited.push(writer));
-                (search.outcome.is_overtaken, search.is_ready) = (true, false);
+                search.wait_behind(writer);
             }
         }
     }

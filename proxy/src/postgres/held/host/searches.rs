@@ -36,11 +36,13 @@ impl ClientHost<'_> {
                 was_hidden: false,
                 has_committed: false,
                 is_visible: false,
+                is_assumed: true,
             }));
         }
         Hiders {
             list,
             is_incomplete: true,
+            ..Hiders::default()
         }
     }
 }
@@ -54,8 +56,13 @@ impl Searches for ClientHost<'_> {
         (branches.footprint(statement.text, statement.parameters, &self.role)).await
     }
 
-    async fn present_hiders(&self, rows: &[RowSet], proofs: &[Proof]) -> Hiders {
-        match self.shared.branches().present_hiders(rows, proofs).await {
+    async fn present_hiders(&self, xid: Option<Xid>, rows: &[RowSet], proofs: &[Proof]) -> Hiders {
+        match self
+            .shared
+            .branches()
+            .present_hiders(xid, rows, proofs)
+            .await
+        {
             Some(hiders) => hiders,
             None => Box::pin(self.writers_of_tables(rows)).await,
         }

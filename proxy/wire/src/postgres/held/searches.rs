@@ -7,7 +7,7 @@ use std::{
 
 use accede_proto::{
     Xid,
-    rows::{Footprint, Hider, Hiders, Proof},
+    rows::{Footprint, Hiders, Proof},
     v1::RowSet,
 };
 
@@ -28,7 +28,7 @@ pub struct SearchWait<'a> {
     /// The searcher, unless it works on its own session.
     pub xid: Option<Xid>,
     /// Those that it waits for.
-    pub hiders: &'a [Hider],
+    pub hiders: &'a Hiders,
     /// How long it may take.
     pub limit: Duration,
 }
@@ -43,6 +43,7 @@ pub trait Searches: Send {
     /// The transactions that hide some of these rows, unless a proof rules that out.
     fn present_hiders(
         &self,
+        _searcher: Option<Xid>,
         _rows: &[RowSet],
         _proofs: &[Proof],
     ) -> impl Future<Output = Hiders> + Send {

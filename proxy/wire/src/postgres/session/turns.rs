@@ -73,6 +73,10 @@ impl<R: Rules> Session<R> {
         let (first, rest) = string(body.unwrap_or_default());
         let mut upcoming = Upcoming {
             may_repeat: self.repeatable_length().is_some(),
+            is_write: matches!(
+                statement,
+                Statement::Write | Statement::LabeledWrite(_) | Statement::Copy
+            ),
             ..Upcoming::default()
         };
         match header.tag {

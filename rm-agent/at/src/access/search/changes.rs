@@ -2,7 +2,8 @@
 
 use std::{collections::BTreeSet, ops::Range};
 
-use super::{Known, Mentions, Relation, Scan, Search, Sort, Term, Text};
+use super::{Known, Mentions, Relation, Scan, Search, Sort, Syntax, Term, Text};
+use crate::token::TokenKind;
 
 /// The state of a changed row that a [`Change`] describes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -73,6 +74,9 @@ impl Text<'_> {
                 .filter(|_| self.is_symbol(index + 1, '.'));
             let end = index + if column.is_some() { 3 } else { 1 };
             let begins_statement = self.is_symbol(index.wrapping_sub(1), ';')
+                || self.syntax == Syntax::MySql
+                    && self.is_symbol(index.wrapping_sub(1), ',')
+                    && self.is_symbol(end, '=')
                 || self.is(
                     index.wrapping_sub(1),
                     &["begin", "then", "else", "loop", "set"],
@@ -109,8 +113,25 @@ impl Text<'_> {
             None => table.order.clone(),
         };
         let mut all = Vec::from_iter(names.iter().map(|name| known(table, name, self)));
+        if self.find(next, &["union"]).is_some() {
+            return None;
+        }
         let parameters = self.parameters();
-        self.is(next, &["values"]).then_some(())?;
+        if self.is(next, &["select"])
+            && self.is_symbol(next + 1, '*')
+            && self.is(next + 3, &["unnest"])
+        {
+            let arrays = self
+                .enclosed_items(next + 4)
+                .filter(|it| it.len() == all.len())?;
+            for (column, array) in all.iter_mut().zip(arrays) {
+                column.terms = self
+                    .elements(array, column.sort, &parameters)
+                    .unwrap_or(vec![Term::Unknown]);
+            }
+            return Some(all);
+        }
+        next = self.values_keyword(next)?;
         loop {
             let row = self.enclosed_items(next + 1)?;
             for (position, column) in all.iter_mut().enumerate() {
@@ -121,8 +142,61 @@ impl Text<'_> {
             }
             next = self.closing(next + 1) + 1;
             if !self.is_symbol(next, ',') {
-                return self.find(next, &["union"]).is_none().then_some(all);
+                return Some(all);
             }
+        }
+    }
+
+    /// The word VALUES of an INSERT whose rows begin at `start`. SQLAlchemy passes them through
+    /// `SELECT a::int, b::text FROM (VALUES …) AS batch (a, b, position)`.
+    fn values_keyword(&self, start: usize) -> Option<usize> {
+        if !self.is(start, &["select"]) {
+            return self.is(start, &["values"]).then_some(start);
+        }
+        let from = self.find(start, &["from"])?;
+        let has_values = self.is_symbol(from + 1, '(') && self.is(from + 2, &["values"]);
+        let end = has_values.then(|| self.closing(from + 1))?;
+        let (items, names) = (self.items(start + 1..from), self.enclosed_items(end + 3)?);
+        let is_passed_on = |(item, name): (&Range<usize>, &Range<usize>)| {
+            self.name(item.start) == self.name(name.start)
+                && self.is_only_cast(item.start + 1..item.end)
+        };
+        let has_other_rows = (from + 2..end).any(|it| self.is(it, &["union"]));
+        (!has_other_rows
+            && items.len() <= names.len()
+            && items.iter().zip(&names).all(is_passed_on))
+        .then_some(from + 2)
+    }
+
+    fn is_only_cast(&self, span: Range<usize>) -> bool {
+        span.into_iter().all(|index| match self.tokens[index].kind {
+            TokenKind::Symbol(symbol) => ":[]()".contains(symbol),
+            _ => !self.is(index, &["at", "collate"]),
+        })
+    }
+
+    /// The elements of an array such as `($1)::int[]` or `('{1,2}')::int[]`, with which Django inserts many rows.
+    fn elements(&self, array: Range<usize>, sort: Sort, parameters: &[usize]) -> Option<Vec<Term>> {
+        let start = array.clone().find(|&it| !self.is_symbol(it, '('))?;
+        if self.is(start, &["array"]) && self.is_symbol(start + 1, '[') {
+            let end = self.closing(start + 1);
+            let items = self
+                .is_only_cast(end..array.end)
+                .then(|| self.items(start + 2..end))?;
+            return Some(
+                items
+                    .into_iter()
+                    .map(|it| self.value(it, parameters))
+                    .collect(),
+            );
+        }
+        self.is_only_cast(start + 1..array.end).then_some(())?;
+        match (self.term(start..start + 1, parameters)?, sort) {
+            (Term::Parameter(number), _) => Some(vec![Term::Element(number)]),
+            (Term::Literal(array), Sort::Integer | Sort::Uuid) => {
+                Some(array.elements().into_iter().map(Term::Literal).collect())
+            }
+            _ => None,
         }
     }
 
@@ -237,7 +311,9 @@ impl Search {
                 changes.extend(text.updated(set.clone(), table, scan.probe.known()));
             }
         }
-        for trigger in triggers {
+        // That stands for ON UPDATE CURRENT_TIMESTAMP.
+        let built_in = (self.syntax == Syntax::MySql).then(Mentions::default);
+        for trigger in triggers.map(|it| it as &Mentions).chain(&built_in) {
             changes
                 .iter_mut()
                 .for_each(|change| change.allow_for(trigger, table));

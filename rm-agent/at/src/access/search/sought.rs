@@ -134,6 +134,10 @@ impl Text<'_> {
     /// The columns whose change can make a query find another row.
     fn filters(&self, query: &Query, source: usize, relation: &Relation) -> Vec<bool> {
         let mut ignored = vec![self.select_list(query)];
+        ignored.extend(
+            self.clause(query, &["of"])
+                .map(|start| start..query.span.end),
+        );
         let is_limited = self.clause(query, &["limit", "fetch"]).is_some();
         if relation.has_policies {
             return vec![true; relation.columns.len()];
@@ -143,7 +147,7 @@ impl Text<'_> {
                 rest.filter(|&it| self.is(it, &["group", "order"]) && self.is(it + 1, &["by"]));
             ignored.extend(starts.next().map(|start| start..query.span.end));
         } else if self.orders_by_result(query, relation) {
-            ignored.clear();
+            ignored.remove(0);
         }
         self.depends_on(query, (source, relation), &ignored)
     }

@@ -324,11 +324,11 @@ fn sought_rows_have_their_known_and_their_filtering_columns() {
         ),
         (
             "SELECT 1 FROM item i JOIN orders o ON o.id = i.order_id WHERE o.id = 7 FOR UPDATE OF o",
-            "[order_id] by order_id; [id] by id, lookup, locked",
+            "[order_id] by id order_id; [id] by id, lookup, locked",
         ),
         (
             "SELECT 1 FROM orders o LEFT JOIN item i ON i.order_id = o.id WHERE i.amount IS NULL",
-            "[] by id; [] by order_id amount, unseen",
+            "[] by id; [] by id order_id amount, unseen",
         ),
     ] {
         let search = Search::of(sql, Syntax::Postgres);
@@ -365,6 +365,18 @@ fn changes_have_the_values_that_the_text_shows_and_no_trigger_replaces() {
             Some("Inserted []"),
         ),
         ("INSERT INTO orders (id) SELECT 1", Some("Inserted []")),
+        (
+            "INSERT INTO orders (id, customer, status) SELECT * FROM UNNEST(($1)::int[], (ARRAY[1, 2])::int[], $2 || $3)",
+            Some("Inserted [id customer]"),
+        ),
+        (
+            "INSERT INTO orders (customer) SELECT p0::INTEGER FROM (VALUES ($1::INTEGER, 0), ($2, 1)) AS s(p0, n) ORDER BY n",
+            Some("Inserted [customer]"),
+        ),
+        (
+            "INSERT INTO orders (customer) SELECT n FROM (VALUES (5, 0)) AS s(p0, n)",
+            Some("Inserted []"),
+        ),
         (
             "INSERT INTO orders (id, customer) VALUES (1, 2) ON CONFLICT (id) DO UPDATE SET status = 'x' RETURNING id",
             Some(

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use accede_proto::{Xid, v1::Status};
 use accede_test_servers::postgres::Postgres;
+use accede_tests::daemon::Daemon;
 use anyhow::{Context as _, Result};
 use rustix::process::Signal;
 
@@ -102,6 +103,30 @@ async fn held_session_ends_at_max_hold_or_at_the_deadline_without_a_coordinator(
         s.proxy.marked_app().await?.ok(&["SELECT put(2)"]).await
     };
     tokio::try_join!(max_hold, dead_coordinator)?;
+    Ok(())
+}
+
+#[tokio::test]
+async fn search_waits_for_hidden_rows_during_and_after_a_restart_of_the_coordinator() -> Result<()>
+{
+    let mut s = Service::new(&[]).await?;
+    let (xid, count) = (s.f.begin().await?, "SELECT count(*) FROM t");
+    let _writer = s.lock_row(xid).await?;
+    let (mut during, mut after) = (s.proxy.marked_app().await?, s.proxy.marked_app().await?);
+    let coordinator = s.f.coordinator.take().context("it is running")?;
+    let port = coordinator.addr.port();
+    coordinator.kill()?;
+    assert_eq!(during.value("SELECT count(*) FROM child").await?, "0");
+    during.query(count).send().await?;
+
+    s.f.coordinator = Some(Daemon::start(&s.f.home.path().join("data"), port).await?);
+    s.f.until_awaited(xid).await?;
+    after.query(count).send().await?;
+    s.f.until_searches_await(xid, 2).await?;
+    assert_eq!(s.f.commit(xid).await?, Status::Committed);
+    for client in [&mut during, &mut after] {
+        assert_eq!(client.answer().await?, "row 1, SELECT 1, idle");
+    }
     Ok(())
 }
 

@@ -5,6 +5,7 @@
 
 use std::sync::Arc;
 
+use accede_proto::rows::Hiders;
 use bytes::Buf as _;
 
 use super::{
@@ -104,21 +105,18 @@ impl<H: Host> Connection<'_, H> {
         if self.local.status == Status::Idle {
             self.local = Local::default();
         }
-        self.await_missed_rows(sql).await
-    }
-
-    /// Follows a run without any rows. Returns whether another may have some.
-    pub(super) async fn await_missed_rows(&mut self, sql: &Sql) -> Step<bool> {
-        let Some((rows, began)) = self.batch.search.looked_up.take() else {
+        let Some(hiders) = self.hiders_of_missed_rows().await else {
             return Ok(false);
         };
+        self.client.discard_withheld();
+        self.await_hiders(hiders, sql).await.map(|()| true)
+    }
+
+    /// Follows a run without any rows. Returns `None` unless another may have some.
+    pub(super) async fn hiders_of_missed_rows(&mut self) -> Option<Hiders> {
+        let (rows, began) = self.batch.search.looked_up.take()?;
         let mut hiders = self.host.hiders(&rows, began).await;
         hiders.list.retain(|it| Some(it.xid) != self.scope.xid());
-        if hiders.list.is_empty() && !hiders.is_incomplete {
-            return Ok(false);
-        }
-        self.client.discard_withheld();
-        self.await_hiders(hiders.list, sql).await?;
-        Ok(true)
+        (hiders.call_for_wait() || hiders.is_incomplete).then_some(hiders)
     }
 }

@@ -8,7 +8,7 @@ use std::{
 };
 
 use accede_proto::{
-    rows::{Footprint, Hider, Proof},
+    rows::{Footprint, Hiders, Proof},
     v1::RowSet,
 };
 
@@ -67,7 +67,8 @@ impl<H: Host> Connection<'_, H> {
     ) -> Step {
         self.batch.search = Search::default();
         let has_rows = matches!(sql.access, Access::Read | Access::Call | Access::Write);
-        if !has_rows || !self.options.reads_wait || self.servers.is_peer() {
+        let is_relayed = self.scope.open_xid().map(Place::Peer) == Some(self.servers.current);
+        if !has_rows || !self.options.reads_wait || is_relayed {
             return Ok(());
         }
         let is_exact = sql.is_write() || sql.effects.locks_rows;
@@ -172,14 +173,19 @@ impl<H: Host> Connection<'_, H> {
         if rows.is_empty() {
             return Ok(());
         }
-        let hiders = self.host.present_hiders(rows, proofs).await;
-        self.await_hiders(hiders.list, sql).await
+        let hiders = self
+            .host
+            .present_hiders(self.scope.open_xid(), rows, proofs)
+            .await;
+        self.await_hiders(hiders, sql).await
     }
 
-    pub(super) async fn await_hiders(&mut self, mut hiders: Vec<Hider>, sql: &Sql) -> Step {
+    pub(super) async fn await_hiders(&mut self, mut hiders: Hiders, sql: &Sql) -> Step {
         let xid = self.scope.open_xid();
-        hiders.retain(|hider| !hider.is_visible && Some(hider.xid) != xid);
-        if hiders.is_empty() {
+        hiders
+            .list
+            .retain(|hider| !hider.is_visible && Some(hider.xid) != xid);
+        if !hiders.call_for_wait() {
             return Ok(());
         }
         self.enter(sql.access == Access::Read).await?;
@@ -195,7 +201,15 @@ impl<H: Host> Connection<'_, H> {
         // Otherwise any statement would take the snapshot.
         if self.sees_latest_rows() {
             let [lock_limit, own] = self.read_timeouts().await?;
-            limit = limit.max(lock_limit.filter(|_| xid.is_none()).unwrap_or_default());
+            let takes_locks = sql.is_write() || sql.effects.locks_rows;
+            let applies = |it: &Duration| {
+                if *it < limit {
+                    takes_locks
+                } else {
+                    xid.is_none()
+                }
+            };
+            limit = lock_limit.filter(applies).unwrap_or(limit);
             statement_limit = own.filter(|it| *it < limit);
         }
         let wait = SearchWait {
@@ -212,15 +226,11 @@ impl<H: Host> Connection<'_, H> {
             );
             return Err(ErrorResponse::new(codes::QUERY_CANCELED, &message).into());
         }
-        let hider = hiders
-            .iter()
-            .find(|it| it.xid == writer)
-            .unwrap_or(&hiders[0]);
-        let table = Some(&*hider.table).filter(|it| !it.is_empty());
         let message = format!(
-            "a search of {} has waited for the global transaction {writer} for all of --lock-wait; see \
-             `accede tx why {writer}`, and if that is this request's transaction, read under its XID",
-            table.unwrap_or("any table")
+            "a search for {} has waited for the global transaction {writer} for all of --lock-wait or \
+             lock_timeout; see `accede tx why {writer}`, and if that is this request's transaction, read under \
+             its XID",
+            hiders.subject()
         );
         Err(ErrorResponse::new(codes::LOCK_NOT_AVAILABLE, &message).into())
     }
@@ -263,7 +273,16 @@ impl<H: Host> Connection<'_, H> {
         if let Some(error) = error.filter(|it| it.code() == codes::UNIQUE_VIOLATION)
             && let Some(xid) = self.scope.open_xid()
         {
-            let written = std::mem::take(&mut self.batch.search.changed);
+            // The error may name a partition, whose rows are reported under its root.
+            let mut written = self.local.changes.sets().to_vec();
+            let is_named = |it: &RowSet| {
+                error
+                    .field(b't')
+                    .is_some_and(|name| name.eq_ignore_ascii_case(&it.table))
+            };
+            if written.iter().any(is_named) {
+                written.retain(is_named);
+            }
             Box::pin(self.host.note_duplicate((xid, written), error)).await;
         }
     }

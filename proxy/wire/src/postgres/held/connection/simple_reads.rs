@@ -181,8 +181,10 @@ impl<H: Host> Connection<'_, H> {
         let Some(tag) = tag.filter(is_usable) else {
             return Ok(None);
         };
-        if has_no_rows(&tag) && self.await_missed_rows(sql).await? {
-            return Ok(None);
+        if has_no_rows(&tag)
+            && let Some(hiders) = self.hiders_of_missed_rows().await
+        {
+            return self.await_hiders(hiders, sql).await.map(|()| None);
         }
         self.servers.pipeline.is_work_known = self.is_read_in_autocommit();
         self.admit(Arc::clone(sql), request.parameters)?;

@@ -6,7 +6,7 @@
 
 use std::{collections::VecDeque, sync::Arc, time::Instant};
 
-use accede_proto::{rows::Footprint, v1::RowSet};
+use accede_proto::rows::Footprint;
 
 use super::{Connection, Step, local::Status, lookups::has_no_rows};
 use crate::{
@@ -21,7 +21,7 @@ use crate::{
 #[derive(Debug)]
 struct StaleRead {
     sql: Arc<Sql>,
-    parameters: Option<(Box<[u8]>, Box<[u8]>)>,
+    parameters: Option<(Vec<u8>, Vec<u8>)>,
     at: Instant,
 }
 
@@ -54,15 +54,6 @@ impl StaleReads {
     }
 }
 
-/// The changes that both a read has missed and a write would overwrite.
-fn in_both(read: &RowSet, written: &RowSet) -> RowSet {
-    let mut both = written.clone();
-    both.columns
-        .retain(|it| read.has_all_columns || read.columns.contains(it));
-    both.known.extend(read.known.iter().cloned());
-    both
-}
-
 impl<H: Host> Connection<'_, H> {
     /// Precedes a statement that waits for its rows or locks them.
     pub(super) async fn compare_with_stale_reads(&mut self, sql: &Sql, footprint: &Footprint) {
@@ -84,20 +75,10 @@ impl<H: Host> Connection<'_, H> {
                     text: &read.sql.text,
                     parameters: read.parameters.as_ref().map(|it| (&*it.0, &*it.1)),
                 };
-                let Footprint {
-                    found,
-                    searched,
-                    looked_up,
-                    ..
-                } = self.host.footprint(statement).await;
-                let Some(rows) = found
-                    .iter()
-                    .chain(&searched)
-                    .find(|it| it.overlaps(written))
-                else {
+                let query = self.host.footprint(statement).await;
+                let Some(rows) = query.overwritten_by(written).map(|rows| [rows]) else {
                     continue;
                 };
-                let rows = [in_both(rows, written)];
                 let hiders = self.host.hiders(&rows, read.at).await;
                 if hiders.list.iter().any(|hider| hider.was_hidden) {
                     self.batch
@@ -106,7 +87,7 @@ impl<H: Host> Connection<'_, H> {
                         .extend(rows.map(|rows| (rows, read.at)));
                 }
                 // Its result has replaced that of any earlier query for this row.
-                if !looked_up.is_empty() {
+                if !query.looked_up.is_empty() {
                     break;
                 }
             }
