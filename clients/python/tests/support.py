@@ -5,8 +5,10 @@ import base64
 import contextvars
 import functools
 import hmac
+import itertools
 import json
 import os
+import random
 import socket
 import subprocess
 import threading
@@ -140,14 +142,22 @@ def wait_for(condition):
     return result
 
 
+def free_ports(count):
+    """Linux could give a port of its own choice to another test's server before it is used."""
+
+    def is_free(port):
+        with suppress(OSError), socket.create_server(("127.0.0.1", port)):
+            return True
+        return False
+
+    ports = random.sample(range(18000, 19000), 1000)
+    return itertools.islice(filter(is_free, ports), count)
+
+
 @contextmanager
 def own_proxy(url, *flags):
     """Runs a further proxy for a database, and gives its port."""
-    with (
-        socket.create_server(("127.0.0.1", 0)) as one,
-        socket.create_server(("127.0.0.1", 0)) as two,
-    ):
-        address, probes = (f"127.0.0.1:{it.getsockname()[1]}" for it in (one, two))
+    address, probes = (f"127.0.0.1:{port}" for port in free_ports(2))
 
     def is_ready():
         assert process.poll() is None, "the proxy has exited"
