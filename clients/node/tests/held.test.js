@@ -86,7 +86,9 @@ const PREPARING = {
   Prisma(t) {
     const prisma = newPrisma(t, 2, HELD_URL);
     const add = (email) => prisma.customer.create({ data: { email } });
-    return [add, (email) => prisma.$transaction([add(email), prisma.customer.count()])];
+    // A count of all customers would wait for the other transactions, which wait for this one.
+    const count = (email) => prisma.customer.count({ where: { email } });
+    return [add, (email) => prisma.$transaction([add(email), count(email)])];
   },
 };
 

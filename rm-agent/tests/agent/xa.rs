@@ -29,6 +29,10 @@ pub(crate) async fn attached<S: Server>(
     (coordinator, agent, connection)
 }
 
+fn no_writers() -> EventBody {
+    EventBody::Writers(accede_proto::v1::Writers::default())
+}
+
 fn granted() -> EventBody {
     EventBody::Registered(Registered {
         branch: 1,
@@ -50,17 +54,22 @@ impl Payloads {
         number: u64,
     ) {
         let taking = tokio::spawn(S::take_one(S::pool(agent, RESOURCE), number));
-        loop {
+        let (mut is_done, mut is_reported) = (false, false);
+        while !(is_done && is_reported) {
             let request = connection.next_but_searches().await;
             match request.body {
                 Some(RequestBody::Register(register)) => {
                     self.0.insert(number, register.payload);
                     connection.answer(request.tag, granted()).await;
                 }
-                Some(RequestBody::Done(_)) => {
+                Some(RequestBody::AskWriters(_)) => {
+                    connection.answer(request.tag, no_writers()).await
+                }
+                Some(body @ (RequestBody::Done(_) | RequestBody::RowsHidden(_))) => {
                     let accepted = EventBody::Accepted(Empty {});
                     connection.answer(request.tag, accepted).await;
-                    break;
+                    is_done |= matches!(body, RequestBody::Done(_));
+                    is_reported |= matches!(body, RequestBody::RowsHidden(_));
                 }
                 Some(RequestBody::Blocked(_)) => {}
                 other => panic!("unexpected {other:?}"),
@@ -184,7 +193,10 @@ async fn orphaned_prepared_transactions_are_counted_and_left_alone<S: Server>() 
             let request = connection.next().await;
             let answer = match request.body {
                 Some(RequestBody::Register(_)) => granted(),
-                Some(RequestBody::Done(_)) => EventBody::Accepted(Empty {}),
+                Some(RequestBody::AskWriters(_)) => no_writers(),
+                Some(RequestBody::Done(_) | RequestBody::RowsHidden(_)) => {
+                    EventBody::Accepted(Empty {})
+                }
                 Some(RequestBody::AskEnded(asked)) => {
                     assert_eq!(asked.resource, RESOURCE);
                     let state = |xid: &u64| match xid {
@@ -274,6 +286,9 @@ async fn disabled_or_exhausted_prepared_transactions_give_specific_errors() {
             let request = connection.next_but_searches().await;
             match request.body {
                 Some(RequestBody::Register(_)) => connection.answer(request.tag, granted()).await,
+                Some(RequestBody::AskWriters(_)) => {
+                    connection.answer(request.tag, no_writers()).await
+                }
                 Some(RequestBody::Withdrawn(withdrawn)) => break withdrawn,
                 Some(RequestBody::Blocked(_)) => {}
                 other => panic!("unexpected {other:?}"),
@@ -309,6 +324,7 @@ async fn disabled_or_exhausted_prepared_transactions_give_specific_errors() {
                     request = connection.next_but_searches() => {
                         let answer = match request.body {
                             Some(RequestBody::Register(_)) => granted(),
+                            Some(RequestBody::AskWriters(_)) => no_writers(),
                             Some(RequestBody::Blocked(_)) => continue,
                             _ => EventBody::Accepted(Empty {}),
                         };

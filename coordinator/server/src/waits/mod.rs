@@ -134,10 +134,11 @@ impl LockWaits {
             reports,
             pools,
             turns,
+            searches,
             ..
         } = &mut *self.table.lock();
         let databases = latest(reports, now, DATABASE_WAITS_KEPT_MS);
-        pools.advise((state, &databases, turns), report, now)
+        pools.advise((state, &databases, turns, searches), report, now)
     }
 
     /// Records that an AT or XA branch waits in its database, for an unknown blocker.
@@ -357,12 +358,13 @@ impl LockWaits {
             reports,
             turns,
             searches,
+            pools,
             ..
         } = &mut *self.table.lock();
         let databases = &latest(reports, now, DEADLOCK_REPORT_AGE_MS);
         searches.review(
             id,
-            (&View { state, databases }, turns),
+            (&View { state, databases }, turns, pools),
             was_undone,
             (stage, now),
         )

@@ -8,7 +8,7 @@ use std::{
 use accede_core::{State, Timestamp, Xid};
 use accede_proto::v1::{DatabaseSession, DatabaseWait, PoolAdvice, PoolReport};
 
-use super::{report::Report, turns::Turns};
+use super::{report::Report, searches::Searches, turns::Turns};
 use crate::limits::{POOL_PATIENCE_MS, POOL_WAITS_KEPT_MS, REPORTED_POOL_USERS};
 
 /// One report about a pool.
@@ -46,7 +46,7 @@ impl Pools {
     /// Records a report, and answers it. `databases` has the lock waits around held sessions.
     pub(super) fn advise(
         &mut self,
-        (state, databases, turns): (&State, &[&Report], &Turns),
+        (state, databases, turns, searches): (&State, &[&Report], &Turns, &Searches),
         report: PoolReport,
         now: Timestamp,
     ) -> PoolAdvice {
@@ -72,10 +72,12 @@ impl Pools {
         let waits_for_lock = |xid: Xid| {
             state.first_wait(xid).is_some()
                 || turns.first_wait(xid).is_some()
+                || searches.first_wait(xid).is_some()
                 || databases.iter().any(|seen| seen.waiter_of(xid).is_some())
         };
         let pairs = databases.iter().flat_map(|seen| seen.pairs());
-        let blockers: HashSet<u64> = pairs.map(|(_, blocker)| blocker.xid).collect();
+        let mut blockers: HashSet<u64> = pairs.map(|(_, blocker)| blocker.xid).collect();
+        blockers.extend(searches.awaited().map(Xid::get));
         let is_holder = |xid: &Xid| {
             let queued = state.transaction(*xid).map(|it| state.queued_behind(it));
             let is_awaited = queued > Some(0) || turns.is_awaited(*xid);
@@ -133,6 +135,12 @@ impl Pools {
             }),
             blocker: None,
         })
+    }
+
+    /// The transactions that use a pool for which this one has been waiting for a while.
+    pub(super) fn ahead_of(&self, xid: Xid, now: Timestamp) -> &[Xid] {
+        let wait = self.wait_of(xid, now).filter(|it| !is_fresh(it.since, now));
+        wait.map_or(&[], |wait| &wait.pool.admitted)
     }
 
     fn wait_of(&self, xid: Xid, now: Timestamp) -> Option<&Wait> {

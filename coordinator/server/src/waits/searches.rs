@@ -21,7 +21,10 @@ use accede_proto::{
 use tokio::sync::Notify;
 
 pub(crate) use self::spacing::Place;
-use super::turns::{Turns, View};
+use super::{
+    pools::Pools,
+    turns::{Turns, View},
+};
 use crate::{limits::TURN_REVIEW, written_tables::hides_rows};
 
 /// The searcher's XID or 0, and a number that is unique in this process.
@@ -122,7 +125,7 @@ impl Searches {
     pub(super) fn review(
         &mut self,
         id: SearchId,
-        (view, turns): (&View<'_>, &Turns),
+        (view, turns, pools): (&View<'_>, &Turns, &Pools),
         was_undone: impl Fn(Xid) -> bool,
         (stage, now): (Stage, Timestamp),
     ) -> Result<AwaitedWriters, Duration> {
@@ -142,7 +145,7 @@ impl Searches {
             let progress = progress_of(writer, &search.resource);
             let mut is_in_cycle = || {
                 (searcher.is_some() || search.pid != 0)
-                    && self.reaches(writer, own, (view, turns), &mut explored)
+                    && self.reaches(writer, own, (view, turns, pools), (&mut explored, now))
             };
             let (list, goes_on) = match progress {
                 Progress::Committed => return false,
@@ -190,8 +193,8 @@ impl Searches {
         &self,
         writer: Xid,
         (searcher, session): (Option<Xid>, (&Resource, u32)),
-        (view, turns): (&View<'_>, &Turns),
-        explored: &mut BTreeSet<Xid>,
+        (view, turns, pools): (&View<'_>, &Turns, &Pools),
+        (explored, now): (&mut BTreeSet<Xid>, Timestamp),
     ) -> bool {
         let (mut open, mut seen) = (vec![writer], BTreeSet::new());
         while let Some(xid) = open.pop() {
@@ -203,6 +206,14 @@ impl Searches {
             }
             open.extend(self.of(xid.get()).flat_map(|search| &search.writers));
             open.extend(turns.ahead_of(xid).chain(view.waits_for(xid)));
+            // It waits for any one of a pool's users, so all of them must be searching.
+            let users = pools.ahead_of(xid, now);
+            if users
+                .iter()
+                .all(|it| Some(*it) == searcher || self.first_wait(*it).is_some())
+            {
+                open.extend(users);
+            }
             for report in view.databases {
                 for plain in report.plain_sessions_ahead_of(xid) {
                     let ahead = (&report.resource, plain.pid);
@@ -222,6 +233,13 @@ impl Searches {
     fn of(&self, searcher: u64) -> impl Iterator<Item = &Search> {
         let own = self.waiting.range((searcher, 0)..=(searcher, u64::MAX));
         own.map(|(_, search)| search)
+    }
+
+    /// The writers that searches wait for.
+    pub(super) fn awaited(&self) -> impl Iterator<Item = Xid> {
+        self.waiting
+            .values()
+            .flat_map(|search| search.writers.iter().copied())
     }
 
     /// The resource in which a transaction's search waits, and a writer that it waits for.

@@ -5,6 +5,8 @@ use accede_core::{
     RequestId, RowLock, TakeOffice, WallTime,
 };
 
+use accede_proto::v1::{AwaitWriters, await_writers};
+
 use super::*;
 use crate::limits::LOCAL_DEADLOCK_MS;
 
@@ -377,4 +379,84 @@ fn waiter_passes_a_contended_pool_in_the_end_if_all_fit() {
         assert_eq!(world.advice(&[crowded], &admitted), (vec![], true));
         world.now = world.now.plus(100);
     }
+}
+
+impl World {
+    /// Begins a search with the same text and values as all others.
+    fn search(&self, searcher: Xid, writers: &[Xid]) {
+        let request = AwaitWriters {
+            writers: writers.iter().map(|xid| xid.get()).collect(),
+            search: 1,
+            place: Some(await_writers::Place::default()),
+            ..AwaitWriters::default()
+        };
+        let search = Search {
+            resource: "a".into(),
+            table: String::new(),
+            writers: writers.to_vec(),
+            until_undone: true,
+            until_visible: false,
+            holds_local_locks: false,
+            pid: 0,
+            since: self.now,
+            place: Place::of(&request, &"a".into(), self.now),
+            is_ready: false,
+            wake: Arc::default(),
+            outcome: AwaitedWriters::default(),
+        };
+        self.waits.begin_search((searcher.get(), 0), search);
+    }
+
+    fn outcome_of_search(&self, searcher: Xid) -> Option<AwaitedWriters> {
+        let id = (searcher.get(), 0);
+        (self
+            .waits
+            .review_search((&self.state, self.now), id, |_| false, Stage::InTime))
+        .ok()
+    }
+}
+
+#[test]
+fn search_that_arrives_as_an_equal_one_goes_on_waits_for_its_write() {
+    let mut world = World::new();
+    let ([first, second], forgotten) = (world.begin(), Xid::new(1).unwrap());
+    let must_queue = |world: &World, xid: Xid| {
+        world
+            .waits
+            .must_queue(xid.get(), (&"a".into(), 1), world.now)
+    };
+    assert!(!must_queue(&world, second));
+    world.search(first, &[forgotten]);
+    assert!(!world.outcome_of_search(first).unwrap().is_overtaken);
+    assert!(must_queue(&world, second) && !must_queue(&world, first));
+
+    world.search(second, &[]);
+    assert_eq!(world.outcome_of_search(second), None);
+    world.waits.note_hidden(first, &[], world.now);
+    world.now = world.now.plus(5_000);
+    assert_eq!(world.outcome_of_search(second), None);
+    assert_eq!(
+        world.waits.first_wait(second, world.now),
+        Some(("a".into(), first.get()))
+    );
+}
+
+#[test]
+fn searches_that_fill_a_pool_let_their_writer_in_or_go_ahead() {
+    let mut world = World::new();
+    let [writer, searcher, other] = world.begin();
+    world.search(searcher, &[writer]);
+    for _ in 0..7 {
+        assert_eq!(
+            world.advice(&[writer], &[searcher, other]),
+            (vec![writer], true)
+        );
+        assert_eq!(world.outcome_of_search(searcher), None);
+        world.now = world.now.plus(100);
+    }
+    world.advice(&[writer], &[searcher]);
+    assert_eq!(
+        world.outcome_of_search(searcher).unwrap().in_cycle,
+        [writer.get()]
+    );
 }

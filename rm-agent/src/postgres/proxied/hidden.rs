@@ -33,6 +33,9 @@ impl Proxied {
         bound: Option<(&[u8], &[u8])>,
         role: &Arc<str>,
     ) -> Footprint {
+        if !self.pool.guards_searches() {
+            return Footprint::default();
+        }
         let sql = (sql.len() <= limits::MAX_DESCRIBED_BYTES).then(|| String::from_utf8_lossy(sql));
         let text = Text {
             sql: sql.as_deref(),

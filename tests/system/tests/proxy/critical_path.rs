@@ -67,8 +67,8 @@ async fn requests_wait_for_no_more_round_trips_and_fsyncs_than_they_need() -> Re
             vec![
                 (Request::PlainOrder, 11.0),
                 (Request::DurableBegin, 2.0),
-                (Request::Order(1), 17.5),
-                (Request::Order(5), 23.5),
+                (Request::Order(1), 18.5),
+                (Request::Order(5), 30.5),
             ],
         ),
         (

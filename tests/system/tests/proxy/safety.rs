@@ -68,8 +68,7 @@ async fn unmarked_and_discarded_writes_are_refused_in_every_mode() -> Result<()>
         let proxy = f.proxy(&["--mode", mode]).await?;
         f.until_safety(true, &format!("{mode} - 0")).await?;
         let mut client = proxy.client().await?;
-        let reads_wait = client.announcements.contains(&"accede.reads=wait".into());
-        assert_eq!(reads_wait, mode != "xa");
+        assert!(client.announcements.contains(&"accede.reads=wait".into()));
         assert!(client.run(TAKE).await?.contains("0A000"), "{mode}");
 
         let mut job = proxy.marked_client().await?;

@@ -1,6 +1,6 @@
 //! Lets a client's statements learn from the coordinator which rows the held sessions of all proxies hide.
 
-use std::{future::pending, time::Instant};
+use std::{future::pending, sync::atomic::Ordering, time::Instant};
 
 use accede_proto::{
     Xid,
@@ -49,7 +49,8 @@ impl ClientHost<'_> {
 
 impl Searches for ClientHost<'_> {
     async fn footprint(&self, statement: Bound<'_>) -> Footprint {
-        if !self.is_own_database {
+        // Without an agent, no session is held, and nothing would close the connections that read the catalog.
+        if !self.is_own_database || !self.shared.is_attached.load(Ordering::Relaxed) {
             return Footprint::default();
         }
         let branches = self.shared.branches();

@@ -232,7 +232,13 @@ impl<H: Host> Connection<'_, H> {
              its XID",
             hiders.subject()
         );
-        Err(ErrorResponse::new(codes::LOCK_NOT_AVAILABLE, &message).into())
+        // The searcher may have been in the writer's way, as by using the last connection of a pool.
+        let code = if xid.is_some() && limit == self.options.lock_wait {
+            codes::SERIALIZATION_FAILURE
+        } else {
+            codes::LOCK_NOT_AVAILABLE
+        };
+        Err(ErrorResponse::new(code, &message).into())
     }
 
     /// The session's `lock_timeout` and `statement_timeout`.
