@@ -107,9 +107,13 @@ pub const TRANSACTION_ROLLBACK: &str = "40000";
 ///
 /// Remedy: roll back the local transaction, and repeat it with its reads.
 ///
-/// In held mode, a write has overwritten a change that an earlier query did not wait for.
+/// In held or XA mode, a write would overwrite a change that an earlier query did not wait for.
 ///
 /// Remedy: roll back the local transaction, and repeat it with its reads.
+///
+/// In held or XA mode, a search has waited too long for rows that another transaction hides.
+///
+/// Remedy: run `accede tx why XID` to see what that one waits for, and retry the global transaction.
 ///
 /// In held mode, PostgreSQL has reported a serialization failure. This error dooms the global
 /// transaction if the session must keep its snapshot. The session must keep it once an earlier

@@ -566,3 +566,6 @@ on_server!(xa, super::Server::Xa;
     search_for_its_own_prepared_rows_is_refused
     page_cannot_overwrite_a_hidden_change
 );
+on_server!(xa_on_mariadb, super::Server::MariaDbXa;
+    generated_requests_equal_a_direct_connection
+);

@@ -33,6 +33,7 @@ pub(super) enum Route {
     Postgres(AtPool),
     MariaDb(MariaDbPool),
     PostgresXa(XaPool),
+    MariaDbXa(accede_rm_agent::mariadb::XaPool),
     /// A proxy, or without an XID also the server itself.
     PostgresWire(PgPool),
     MariaDbWire(MySqlPool),
@@ -200,6 +201,7 @@ impl Route {
             Self::Postgres(pool) => in_library!(pool, program, style, true),
             Self::MariaDb(pool) => in_library!(pool, program, style, false),
             Self::PostgresXa(pool) => in_transaction!(pool, program, style, true),
+            Self::MariaDbXa(pool) => in_transaction!(pool, program, style, false),
             Self::PostgresWire(pool) => on_wire!(pool, settings, program, style, true),
             Self::MariaDbWire(pool) => on_wire!(pool, settings, program, style, false),
         }
@@ -220,6 +222,8 @@ pub(super) enum Server {
     Held,
     /// PostgreSQL with XA.
     Xa,
+    /// MariaDB with XA, which only the library has.
+    MariaDbXa,
 }
 
 /// A database without Accede.
@@ -232,7 +236,7 @@ impl Database {
     pub(super) async fn new(server: Server, tables: &str) -> Result<Self> {
         let url = match server {
             Server::Postgres | Server::Held | Server::Xa => postgres::database().await,
-            Server::MariaDb => mariadb::database().await,
+            Server::MariaDb | Server::MariaDbXa => mariadb::database().await,
         };
         query(&url, tables).await?;
         Ok(Self {
@@ -280,7 +284,7 @@ impl Shop {
         let flags: &[&str] = match server {
             Server::Held => &["--mode", "held"],
             Server::Xa => &["--mode", "xa"],
-            Server::Postgres | Server::MariaDb => &[],
+            Server::Postgres | Server::MariaDb | Server::MariaDbXa => &[],
         };
         let (first, agent) = match server {
             Server::Held => (through_proxy(flags).await?, None),
@@ -302,7 +306,7 @@ impl Shop {
                     .await?;
                 (Route::Postgres(agent.postgres_pool(&name)?), Some(agent))
             }
-            Server::MariaDb => {
+            Server::MariaDb | Server::MariaDbXa => {
                 let agent = agent
                     .mariadb_pool(&name, MariaDbPool::builder(url))
                     .start()
@@ -310,7 +314,12 @@ impl Shop {
                 (Route::MariaDb(agent.mariadb_pool(&name)?), Some(agent))
             }
         };
-        let routes = [first, through_proxy(flags).await?];
+        let routes = match (server, first) {
+            (Server::MariaDbXa, Route::MariaDb(pool)) => {
+                [pool.xa(), pool.xa()].map(Route::MariaDbXa)
+            }
+            (_, first) => [first, through_proxy(flags).await?],
+        };
         Ok(Self {
             processes,
             database,
