@@ -6,10 +6,7 @@ use accede_core::{Resource, State, Xid};
 use accede_proto::v1::{
     AskWriters, AwaitWriters, AwaitedWriters, Empty, RowsHidden, branch_event::Body,
 };
-use tokio::{
-    sync::Notify,
-    time::{sleep_until, timeout},
-};
+use tokio::{sync::Notify, time::timeout};
 
 use crate::{
     clock,
@@ -68,14 +65,8 @@ impl Call {
         context
             .lock_waits
             .note_hidden(xid, &tables, context.clock.at());
-        let accept = move || self.session.push(self.tag, Body::Accepted(Empty {}));
-        match until {
-            None => accept(),
-            Some(until) => drop(tokio::spawn(async move {
-                sleep_until(until).await;
-                accept();
-            })),
-        }
+        self.session
+            .push_at(until, self.tag, Body::Accepted(Empty {}));
         Ok(())
     }
 

@@ -208,6 +208,22 @@ impl BranchSession {
         });
     }
 
+    /// Responds at the time `until`, or at once if there is none.
+    pub(crate) fn push_at(
+        self: Arc<Self>,
+        until: Option<Instant>,
+        tag: u64,
+        body: branch_event::Body,
+    ) {
+        match until {
+            None => self.push(tag, body),
+            Some(until) => drop(tokio::spawn(async move {
+                sleep_until(until).await;
+                self.push(tag, body);
+            })),
+        }
+    }
+
     pub(crate) fn refuse(&self, tag: u64, refusal: accede_proto::v1::Refusal) {
         self.metrics.refused(refusal.code());
         self.push(tag, branch_event::Body::Refusal(refusal));
@@ -251,17 +267,12 @@ impl BranchCall {
             ) => {
                 let registered = convert::registered(branch, give_up_ms, keep_open);
                 let registered = branch_event::Body::Registered(registered);
-                match (session.written_tables).note_registration(
+                let until = (session.written_tables).note_registration(
                     session.agent,
                     &tables,
                     clock::now(),
-                ) {
-                    None => session.push(tag, registered),
-                    Some(until) => drop(tokio::spawn(async move {
-                        sleep_until(until).await;
-                        session.push(tag, registered);
-                    })),
-                }
+                );
+                session.push_at(until, tag, registered);
             }
             (
                 BranchAsk::Join(..),
