@@ -93,6 +93,12 @@ impl Hiders {
 }
 
 impl Footprint {
+    /// All changes that may matter to its result.
+    pub fn sought(&self) -> impl Iterator<Item = &RowSet> {
+        let missed = self.searched.iter().chain(&self.looked_up);
+        self.found.iter().chain(missed)
+    }
+
     /// The changes that this query has missed if it has not waited, and that a write of these rows overwrites.
     #[must_use]
     pub fn overwritten_by(&self, written: &RowSet) -> Option<RowSet> {

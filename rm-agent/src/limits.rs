@@ -91,8 +91,8 @@ pub const DOUBTS_KEPT: Duration = Duration::from_secs(10);
 /// How often a statement that cannot be repeated waits for further writers before it runs.
 pub(crate) const SEARCH_ROUNDS: usize = 3;
 
-/// The length up to which a statement in a held session is analyzed, which takes ten times its size in
-/// memory. A longer one may search and change any row.
+/// The length up to which a statement in a held session is analyzed, which bounds the memory for its
+/// tokens. A longer one may search and change any row.
 pub(crate) const MAX_DESCRIBED_BYTES: usize = 4 << 20;
 
 /// How many queries that have not waited an XA connection remembers for its next writes, and for how long.

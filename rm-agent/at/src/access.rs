@@ -14,7 +14,7 @@ use std::{
 use crate::{
     mysql,
     named::keys::{Keys, Parameter, Rows},
-    postgres,
+    postgres, sqlite,
     statement::TableName,
     table::Table,
     token::{Token, TokenKind, is_keyword_at},
@@ -30,6 +30,7 @@ pub use self::{
 pub enum Syntax {
     Postgres,
     MySql,
+    Sqlite,
 }
 
 /// The tables, views and functions through which a statement may read rows.
@@ -163,6 +164,7 @@ impl<'a> Text<'a> {
         let tokens = match syntax {
             Syntax::Postgres => postgres::lexer::tokenize(sql),
             Syntax::MySql => mysql::lexer::tokenize(sql),
+            Syntax::Sqlite => sqlite::search_tokens::tokenize(sql),
         };
         Some(Self {
             sql,
@@ -216,12 +218,14 @@ impl<'a> Text<'a> {
             }
             TokenKind::Word => return Some(text.into()),
             TokenKind::QuotedIdentifier => &text[..1],
+            // SQLite takes a string for a name wherever it expects one.
+            TokenKind::Text if self.syntax == Syntax::Sqlite => "'",
             // With ANSI_QUOTES, this is an identifier.
             TokenKind::Text if self.syntax == Syntax::MySql && text.starts_with('"') => "\"",
             _ => return None,
         };
         let name = text.get(1..text.len() - 1)?;
-        Some(if name.contains(quote) {
+        Some(if name.contains(quote) && quote != "[" {
             name.replace(&quote.repeat(2), quote).into()
         } else {
             name.into()

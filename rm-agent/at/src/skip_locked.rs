@@ -78,6 +78,7 @@ fn queries(sql: &str, syntax: Syntax) -> Vec<Query> {
         Syntax::Postgres => tokens_of(sql, postgres::lexer::tokenize),
         // The lexer refuses executable comments, but the agent's own texts may begin with one.
         Syntax::MySql => tokens_of(&sql.replace("/*M!", "/*  "), mysql::lexer::tokenize),
+        Syntax::Sqlite => return Vec::new(),
     };
     let text = Text {
         sql,

@@ -4,7 +4,7 @@
 use std::{sync::Arc, time::Instant};
 
 use accede_connect::Login;
-use accede_proto::Xid;
+use accede_proto::{Xid, rows::Changes};
 use futures_util::{future::BoxFuture, stream::BoxStream};
 use sqlx::{Connection, Database, Either, IntoArguments, SqlStr};
 use sqlx_core::describe::Describe;
@@ -255,11 +255,9 @@ pub(crate) trait Dialect: Poolable + Driver {
     /// The database-specific settings of a pool builder.
     type Settings: Default + std::fmt::Debug + Send + Sync;
 
-    /// Whether a statement can wait for the locks of other transactions.
+    /// Whether a statement can wait for the locks of other transactions. Otherwise BEGIN locks the database.
     const STATEMENTS_WAIT: bool = true;
-    /// How statements are read in order to take turns and to track reads. With one writer at a time,
-    /// neither is needed.
-    const SYNTAX: Option<Syntax> = None;
+    const SYNTAX: Syntax;
     /// Whether a new savepoint replaces an older one with the same name.
     const SAVEPOINTS_REPLACE: bool = false;
     /// Whether the undo record holds each row's intermediate versions, which an undo needs if it
@@ -402,10 +400,8 @@ pub(crate) trait Dialect: Poolable + Driver {
         None
     }
 
-    /// The SQL by which [searches](super::searches) wait for undecided rows, if they do.
-    fn search_sql() -> Option<&'static dyn SearchSql<Self>> {
-        None
-    }
+    /// The SQL by which [searches](super::searches) wait for undecided rows.
+    fn search_sql() -> &'static dyn SearchSql<Self>;
 
     /// Whether all queries of the open transaction see the snapshot of its first.
     fn keeps_snapshot(_: &AtConnection<Self>) -> bool {
@@ -617,7 +613,7 @@ pub(crate) trait Concurrent: Dialect {
         pooled: &'c mut PooledConnection<Self>,
         xid: Xid,
         branch: &'c Branch<Self>,
-        locks: RowLocks,
+        changes: Changes,
     ) -> BoxFuture<'c, Result<(), Error>>;
 
     /// Ends a branch that was kept open. Whatever the outcome, its connection is then released or

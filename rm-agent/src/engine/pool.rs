@@ -59,7 +59,7 @@ use super::{
     xa::Ending,
 };
 use crate::{
-    at::access::{Access, Syntax, written_table},
+    at::access::{Access, written_table},
     context::Kind,
     engine::transaction::watch::Waiting,
     error::{Error, sqlx_form::for_application},
@@ -301,7 +301,7 @@ impl<DB: Dialect> AtPool<DB> {
             return error;
         }
         // SQLite accepts the quotes of MySQL.
-        self.refuse_write(written_table(sql, DB::SYNTAX.unwrap_or(Syntax::MySql)))
+        self.refuse_write(written_table(sql, DB::SYNTAX))
     }
 
     /// Counts a write that has neither an XID nor a mark, and returns its error.

@@ -16,6 +16,8 @@
 //! A statement that cannot run again waits beforehand too, which avoids most of its failures. A search of
 //! [quiet](crate::registrar::quiet) tables costs no round trip.
 //!
+//! A transaction on SQLite has locked the whole database, so only its first statement can wait for an undo.
+//!
 //! All that is for AT. The rows of held sessions and of [`xa`] are [`hidden`] instead.
 
 mod catalog;
@@ -138,7 +140,7 @@ type Role = Option<Arc<str>>;
 /// What the searches of one pool share.
 #[derive(Debug)]
 pub(crate) struct Searches {
-    plans: MetadataCache<(Role, Arc<str>), Arc<Plan>>,
+    plans: MetadataCache<plan::PlanKey, Arc<Plan>>,
     objects: MetadataCache<(Role, Name), Arc<catalog::Object>>,
     pub(crate) records: records::Records,
     doubts: doubts::Doubts,
@@ -175,7 +177,7 @@ impl Default for Searches {
 impl<DB: Dialect> AtPool<DB> {
     /// Whether statements wait for the undecided rows that they search.
     pub(crate) fn guards_searches(&self) -> bool {
-        DB::search_sql().is_some() && self.registrar().quiet_tables().is_some() && reads_wait()
+        self.registrar().quiet_tables().is_some() && reads_wait()
     }
 
     /// Runs one of a search's own queries. The searcher itself may have locked what that needs.
@@ -184,7 +186,7 @@ impl<DB: Dialect> AtPool<DB> {
         query: Statement<DB>,
         author: Author,
     ) -> Result<Vec<DB::Row>, sqlx::Error> {
-        let sql = DB::search_sql().expect("only called if searches are guarded");
+        let sql = DB::search_sql();
         let rows = async {
             let _permit = match author {
                 Author::Agent => None,

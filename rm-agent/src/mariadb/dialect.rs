@@ -52,7 +52,7 @@ impl Dialect for MySql {
     type Plan = Plan;
     type Settings = ();
 
-    const SYNTAX: Option<Syntax> = Some(Syntax::MySql);
+    const SYNTAX: Syntax = Syntax::MySql;
     const SAVEPOINTS_REPLACE: bool = true;
     const COMMITS_IMPLICITLY: bool = true;
 
@@ -190,8 +190,8 @@ impl Dialect for MySql {
         plan.table_for_turns().filter(|_| !is_ordinary)
     }
 
-    fn search_sql() -> Option<&'static dyn SearchSql<Self>> {
-        Some(&super::searches::Sql)
+    fn search_sql() -> &'static dyn SearchSql<Self> {
+        &super::searches::Sql
     }
 
     fn keeps_snapshot(connection: &AtConnection) -> bool {

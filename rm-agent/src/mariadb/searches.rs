@@ -39,6 +39,9 @@ impl SearchSql<MySql> for Sql {
                 let query = include_str!("searches/relation.sql").replace("$schema", &schema);
                 query.replace("$name", &constant(&table.name))
             }
+            Name::Cascades(name) => {
+                include_str!("searches/cascades.sql").replace("$name", &constant(name))
+            }
             Name::Routine(name) => format!(
                 "SELECT 'reads', CAST(ROUTINE_DEFINITION AS BINARY), NULL, NULL FROM information_schema.ROUTINES \
                  WHERE ROUTINE_SCHEMA = DATABASE() AND ROUTINE_NAME = {}",
@@ -134,19 +137,5 @@ impl Render for Placeholders {
         let skipped = number.saturating_sub(self.used + 1);
         self.used += skipped;
         " AND (? IS NULL OR TRUE)".repeat(skipped)
-    }
-
-    fn rows(names: &[String], rows: &[Vec<String>]) -> String {
-        let select = |row: &Vec<String>| {
-            let values = row
-                .iter()
-                .zip(names)
-                .map(|(value, name)| format!("{value} AS {name}"));
-            format!("SELECT {}", Vec::from_iter(values).join(", "))
-        };
-        format!(
-            "({}) v",
-            Vec::from_iter(rows.iter().map(select)).join(" UNION ALL ")
-        )
     }
 }

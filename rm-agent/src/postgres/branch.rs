@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use accede_proto::Xid;
+use accede_proto::{Xid, rows::Changes};
 
 use super::{
     AtConnection, Branch,
@@ -221,7 +221,8 @@ impl AtConnection {
             let restore_sql = sqlx::raw_sql(sqlx::AssertSqlSafe(restore_sql));
             restore_sql.execute(self.pooled.get()).await?;
         }
-        xa::prepare(&self.pool, &mut self.pooled, xid, branch, row_locks).await?;
+        let rows = (row_locks, Changes::default());
+        xa::prepare(&self.pool, &mut self.pooled, xid, branch, rows).await?;
         Ok(())
     }
 }

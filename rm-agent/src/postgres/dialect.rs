@@ -38,7 +38,7 @@ impl Dialect for Postgres {
     type Plan = Plan;
     type Settings = builder::PgBuilderState;
 
-    const SYNTAX: Option<Syntax> = Some(Syntax::Postgres);
+    const SYNTAX: Syntax = Syntax::Postgres;
     const KEEPS_HISTORIES: bool = true;
 
     fn read_url(url: &str) -> Result<Login<Options<Self>>, String> {
@@ -164,8 +164,8 @@ impl Dialect for Postgres {
         }
     }
 
-    fn search_sql() -> Option<&'static dyn SearchSql<Self>> {
-        Some(&super::searches::Sql)
+    fn search_sql() -> &'static dyn SearchSql<Self> {
+        &super::searches::Sql
     }
 
     fn keeps_snapshot(connection: &AtConnection) -> bool {

@@ -300,7 +300,8 @@ impl Proxied {
             set_config('accede.xid', CASE WHEN $1 <> '' THEN '' END, true),
             CASE WHEN $1 = 'closed' THEN set_config('transaction_read_only', 'on', true) END,
             CASE WHEN current_setting('lock_timeout')::interval NOT BETWEEN '1 ms' AND ($2 || ' ms')::interval
-              AND $1 <> 'local' THEN set_config('lock_timeout', $2, true) END";
+              AND $1 <> 'local' THEN set_config('lock_timeout', $2, true) END,
+            current_setting('transaction_isolation')";
         let switches =
             from.is_some_and(|from| from != to && (from, to) != (Scope::Plain, Scope::Local));
         let check = switches.then(|| request(refuse_written));

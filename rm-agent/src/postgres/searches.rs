@@ -52,6 +52,9 @@ impl SearchSql<Postgres> for Sql {
                 let names = [Some(&*table.name), table.schema.as_deref(), role].map(given);
                 include_str!("searches/relation.sql").replacen("$given", &names.join(", "), 1)
             }
+            Name::Cascades(name) => {
+                include_str!("searches/cascades.sql").replacen("$name", &given(Some(name)), 1)
+            }
             Name::Routine(name) => {
                 include_str!("searches/routine.sql").replacen("$name", &given(Some(name)), 1)
             }

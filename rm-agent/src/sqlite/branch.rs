@@ -21,6 +21,7 @@ use crate::{
     engine::{
         dialect::{Joined, Written},
         phase_two::finish::BranchKey,
+        searches::View,
         transaction::outcome::{NotCommitted, Outcome},
     },
     error::Error,
@@ -60,6 +61,7 @@ impl AtConnection {
             .await?;
         let branch = self.own_branch();
         branch.begun = Some(at);
+        branch.basis.view = View::exclusive();
         branch.own = SqliteBranchState(Some(Begun {
             session,
             catalog,

@@ -36,6 +36,7 @@ pub(super) fn connect(
     let own_part = SqlitePoolState {
         branches: settings.application(own(&options)),
         reads: settings.idle(options.clone()),
+        lookups: settings.finishing().connect_lazy_with(own(&options)),
         allowed: std::mem::take(&mut settings.allowed),
         catalog: Mutex::default(),
         write_queue: WriteQueue::new(),

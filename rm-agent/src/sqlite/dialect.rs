@@ -9,11 +9,11 @@ use sqlx::{Sqlite, SqliteConnection, sqlite::SqliteConnectOptions};
 use super::{
     AtConnection, AtPool, Branch, CHECK, CONSTRAINT, Statement, branch, builder,
     capture::LOG_LIMIT, changes, connection::PooledConnection, error_number, plan::Plan, pool,
-    read_only, session, start_check,
+    read_only, searches, session, start_check,
 };
 use crate::engine::transaction::{keywords::mentions, modes::Modes, ordinary::text::Verb};
 use crate::{
-    at::access::Migration,
+    at::access::{Migration, Syntax},
     at::savepoint::SavepointCommand,
     context::Kind,
     engine::transaction::watch::Waiting,
@@ -23,6 +23,7 @@ use crate::{
             builder::{Connections, Settings},
             cache::ConnectionCache,
         },
+        searches::SearchSql,
         transaction::outcome::{NotCommitted, Outcome},
     },
     error::Error,
@@ -40,6 +41,7 @@ impl Dialect for Sqlite {
 
     /// A branch waits only when it takes the write lock, never in a statement.
     const STATEMENTS_WAIT: bool = false;
+    const SYNTAX: Syntax = Syntax::Sqlite;
 
     fn read_url(url: &str) -> Result<Login<Options<Self>>, String> {
         // Without a scheme, the driver would treat any string as a file name.
@@ -139,6 +141,14 @@ impl Dialect for Sqlite {
         statement: &'c Statement,
     ) -> BoxFuture<'c, Result<Arc<Plan>, sqlx::Error>> {
         Box::pin(connection.plan_statement(statement))
+    }
+
+    fn search_sql() -> &'static dyn SearchSql<Self> {
+        &searches::Sql
+    }
+
+    fn keeps_snapshot(_: &AtConnection) -> bool {
+        true
     }
 
     fn only_reads(plan: &Plan) -> bool {

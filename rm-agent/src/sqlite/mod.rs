@@ -24,6 +24,7 @@ mod read_only;
 mod rows;
 #[cfg(feature = "schema")]
 pub(crate) mod schema;
+mod searches;
 mod session;
 mod start_check;
 mod write_queue;

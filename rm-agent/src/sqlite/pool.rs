@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use sqlx::{Either, Row as _, Sqlite, SqliteConnection};
+use sqlx::{Either, Row as _, Sqlite, SqliteConnection, SqlitePool};
 
 use super::{
     AtPool, Statement,
@@ -27,6 +27,8 @@ pub(crate) struct SqlitePoolState {
     pub(super) branches: Arc<ConnectionCache<Sqlite>>,
     /// The connections for read-only work.
     pub(super) reads: Arc<ConnectionCache<Sqlite>>,
+    /// The connections for the queries of searches, which must not queue behind work that waits for the write lock.
+    pub(super) lookups: SqlitePool,
     pub(super) allowed: Allowed,
     pub(super) catalog: Mutex<Option<Arc<Catalog>>>,
     pub(super) write_queue: WriteQueue,
@@ -76,7 +78,7 @@ impl AtPool {
             _ => self.only_reads(&statement, kind).await?,
         };
         Ok(if runs_direct {
-            Either::Left(self.fetch_direct(statement))
+            Either::Left(self.fetch_searching(statement, kind))
         } else {
             Either::Right(statement)
         })

@@ -56,7 +56,7 @@ impl Migration {
     /// not count. Neither do other changes of that table.
     pub fn of(sql: &str, syntax: Syntax) -> Option<Self> {
         let sql = match syntax {
-            Syntax::Postgres => sql.into(),
+            Syntax::Postgres | Syntax::Sqlite => sql.into(),
             Syntax::MySql => with_executable_comments_opened(sql),
         };
         match Text::of(&sql, syntax) {

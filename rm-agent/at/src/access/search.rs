@@ -64,6 +64,8 @@ pub struct Mentions {
     /// The tables and views that it searches.
     pub searched: Vec<TableName>,
     pub written: BTreeSet<(String, Event)>,
+    /// The columns that its updates may set, in lowercase.
+    pub updated: BTreeSet<String>,
     /// The words that may be routines of the application.
     pub called: BTreeSet<String>,
     /// It may search any table.
@@ -357,6 +359,7 @@ impl Text<'_> {
                 .filter_map(|place| self.table_name(place))
                 .collect(),
             written: written.collect(),
+            updated: self.updated_columns(),
             called: (self.indexes().filter(is_call))
                 .filter_map(|index| self.object_name(index))
                 .collect(),
@@ -379,6 +382,7 @@ impl Text<'_> {
             );
             all.searched.extend(block.searched);
             all.written.extend(block.written);
+            all.updated.extend(block.updated);
             all.called.extend(block.called);
             all.is_opaque |= block.is_opaque;
         }

@@ -1,6 +1,6 @@
 //! Finds the places in a statement's tokens at which it names a table.
 
-use super::Text;
+use super::{Syntax, Text};
 
 /// The state within one pair of parentheses.
 #[derive(Clone, Copy, Default)]
@@ -76,6 +76,10 @@ impl Text<'_> {
         level.is_statement |= is_update || self.is(index, &["select", "delete"]);
         level.has_join |= is_join;
         level.is_in_list = begins_list || level.is_in_list && !ends_list;
-        begins_list || self.is(index, &["into", "table"])
+        // On SQLite, `IN table` is short for a subquery.
+        let is_membership = self.syntax == Syntax::Sqlite
+            && self.is(index, &["in"])
+            && !self.is_symbol(index + 1, '(');
+        begins_list || is_membership || self.is(index, &["into", "table"])
     }
 }

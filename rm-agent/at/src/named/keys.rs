@@ -79,6 +79,7 @@ impl Rows {
             let statement = match syntax {
                 Syntax::Postgres => parse(sql)?,
                 Syntax::MySql => parse_counted(&MySqlDialect {}, &parsable(sql))?.0,
+                Syntax::Sqlite => return None,
             };
             named(&statement, which, 0)
         })?;

@@ -4,6 +4,8 @@
 //! only what must be known before SQLite sees the statement: where it starts and ends, and which
 //! words it contains.
 
+use std::ops::Range;
+
 use crate::{
     statement::Unsupported,
     token::{LexError, tokens_of},
@@ -62,11 +64,16 @@ pub fn replaces(tokens: &[Token<'_>]) -> bool {
 
 /// Splits SQLite SQL into tokens.
 pub fn tokenize(sql: &str) -> Result<Vec<Token<'_>>, LexError> {
+    Ok(with_spans(sql)?.into_iter().map(|it| it.0).collect())
+}
+
+/// Like [`tokenize`], with each token's position in bytes.
+pub(super) fn with_spans(sql: &str) -> Result<Vec<(Token<'_>, Range<usize>)>, LexError> {
     let bytes = sql.as_bytes();
-    let mut tokens = Vec::with_capacity(sql.len() / 4);
+    let (mut tokens, mut spans) = (Vec::with_capacity(sql.len() / 4), Vec::new());
     let mut at = 0;
     while let Some(&byte) = bytes.get(at) {
-        let next = bytes.get(at + 1).copied();
+        let (start, next) = (at, bytes.get(at + 1).copied());
         match byte {
             0 => return Err(LexError("a NUL byte")),
             b' ' | b'\t' | b'\n' | b'\r' | 0x0c => at += 1,
@@ -120,8 +127,9 @@ pub fn tokenize(sql: &str) -> Result<Vec<Token<'_>>, LexError> {
                 at += 1;
             }
         }
+        spans.resize(tokens.len(), start..at);
     }
-    Ok(tokens)
+    Ok(tokens.into_iter().zip(spans).collect())
 }
 
 fn in_word(byte: u8) -> bool {

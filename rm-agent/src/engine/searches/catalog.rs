@@ -12,8 +12,9 @@
 //! | `policies` | whether they hide rows from the agent |
 //! | `reads` | SQL that runs when the name is used, or NULL if that is unknown |
 //! | `insert`, `update`, `delete` | SQL that such a write triggers |
+//! | `cascade` | SQL that an update triggers if it sets a column, and that column |
 
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc};
 
 use super::{AtPool, Author, Dialect, Role, Statement};
 use crate::{
@@ -32,6 +33,8 @@ pub(crate) enum Name {
     /// A table or a view. Without a schema, it stands for all of its namesakes.
     Relation(TableName),
     Routine(String),
+    /// The actions of the foreign keys that refer to the tables with this name.
+    Cascades(String),
 }
 
 #[derive(Debug, Default)]
@@ -42,6 +45,8 @@ pub(super) struct Object {
     pub(super) recorded_as: Vec<String>,
     pub(super) reads: Vec<Mentions>,
     pub(super) triggers: Vec<(Event, Mentions)>,
+    /// Each column in lowercase, and what an update of it changes.
+    pub(super) cascades: Vec<(String, Mentions)>,
 }
 
 fn sort(name: &str) -> Sort {
@@ -57,6 +62,20 @@ fn sort(name: &str) -> Sort {
 }
 
 impl Object {
+    /// What these [cascades](Name::Cascades) do after a write that may set the `updated` columns.
+    pub(super) fn actions(
+        &self,
+        event: Event,
+        updated: &BTreeSet<String>,
+    ) -> impl Iterator<Item = &Mentions> {
+        let on_delete = self.triggers.iter().filter(move |it| it.0 == event);
+        let on_update = (self.cascades.iter())
+            .filter(move |it| event == Event::Update && updated.contains(&it.0));
+        let all = on_delete.map(|it| &it.1).chain(on_update.map(|it| &it.1));
+        // If the lookup has failed, they may do anything.
+        all.chain(&self.reads)
+    }
+
     fn of(facts: Vec<[Option<String>; 4]>, syntax: Syntax) -> Self {
         let (mut object, mut table) = (Self::default(), Relation::default());
         let mut positions = Vec::new();
@@ -96,6 +115,8 @@ impl Object {
                 "insert" => add_trigger(Event::Insert),
                 "update" => add_trigger(Event::Update),
                 "delete" => add_trigger(Event::Delete),
+                "cascade" => (object.cascades)
+                    .push((second.to_lowercase(), Mentions::in_trigger(&first, syntax))),
                 _ if is_known => object.reads.push(Mentions::in_body(&first, syntax)),
                 _ => object.reads.push(Mentions::opaque()),
             }
@@ -127,7 +148,7 @@ impl<DB: Dialect> AtPool<DB> {
                 .insert((role, name), Arc::clone(&object), clock::now());
             return object;
         }
-        let sql = DB::search_sql().expect("only called if searches are guarded");
+        let sql = DB::search_sql();
         let (began, query) = (clock::now(), sql.catalog_query(&name, role.as_deref()));
         let fact = |row: &DB::Row| -> Result<[Option<String>; 4], sqlx::Error> {
             let text = |column| DB::read_text(row, column);
@@ -146,7 +167,7 @@ impl<DB: Dialect> AtPool<DB> {
         }
         match rows.and_then(|rows| rows.iter().map(fact).collect()) {
             Ok(facts) => {
-                let object = Arc::new(Object::of(facts, DB::SYNTAX.unwrap_or(Syntax::Postgres)));
+                let object = Arc::new(Object::of(facts, DB::SYNTAX));
                 self.searches()
                     .objects
                     .insert((role, name), Arc::clone(&object), began);

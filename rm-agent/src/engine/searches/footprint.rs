@@ -86,7 +86,7 @@ impl Parameters {
                 type_oid: it.type_oid,
             })),
         };
-        let syntax = DB::SYNTAX.unwrap_or(Syntax::Postgres);
+        let syntax = DB::SYNTAX;
         Self { all, syntax }
     }
 
@@ -155,7 +155,7 @@ impl Parameters {
             .map(literal)
             .collect::<Option<BTreeSet<_>>>()?;
         let quote = match self.syntax {
-            Syntax::Postgres => crate::at::table::quote,
+            Syntax::Postgres | Syntax::Sqlite => crate::at::table::quote,
             Syntax::MySql => crate::at::mysql::quote,
         };
         let [schema, name, column] = [&table.schema, &table.name, &key.column].map(|it| quote(it));

@@ -31,7 +31,7 @@ fn tables_of(rows: &[RowSet]) -> Vec<String> {
     tables
 }
 
-fn identity(rows: &[RowSet]) -> u64 {
+pub(super) fn identity(rows: &[RowSet]) -> u64 {
     let mut hasher = DefaultHasher::new();
     for set in rows {
         (&set.table, set.form, &set.columns).hash(&mut hasher);
@@ -73,7 +73,7 @@ impl<DB: Dialect> AtPool<DB> {
         self.ask_hiders(rows, Some(since), None).await
     }
 
-    async fn ask_hiders(
+    pub(super) async fn ask_hiders(
         &self,
         rows: &[RowSet],
         since: Option<Instant>,
@@ -131,6 +131,15 @@ impl<DB: Dialect> AtPool<DB> {
     ) -> Option<Hiders> {
         let queued = xid.map(|xid| (xid, identity(rows)));
         let hiders = self.ask_hiders(rows, None, queued).await?;
+        self.without_proven(hiders, (rows, proofs), queued).await
+    }
+
+    pub(super) async fn without_proven(
+        &self,
+        hiders: Hiders,
+        (rows, proofs): (&[RowSet], &[Proof]),
+        queued: Option<(Xid, u64)>,
+    ) -> Option<Hiders> {
         let mut left = rows.to_vec();
         for Proof { rows, query } in proofs {
             if hiders.list.iter().any(|it| it.table == rows.table) && left.contains(rows) {

@@ -1,5 +1,6 @@
 //! Takes one statement through its waits, from before its first run until its result stands.
 
+mod exclusive;
 mod ordinary;
 
 use std::{
@@ -18,7 +19,7 @@ use super::{
     waiting::Waiting, writers::Candidates,
 };
 use crate::{
-    at::access::{Names, Syntax},
+    at::access::Names,
     clock,
     context::Kind,
     engine::{
@@ -206,36 +207,28 @@ impl<DB: Dialect> Inquiry<DB> {
         view: &View,
         may_repeat: bool,
     ) -> Result<(), Error> {
-        if self.plan.writes() && !self.plan.is_query() && self.has_doubts() {
-            Box::pin(self.settle_doubts(view)).await?;
-        }
-        if may_repeat && self.plan.is_repeatable || !self.may_wait() || self.is_bound(view) {
+        self.before_write(view).await?;
+        let is_in_vain = view.exclusive.is_some() || self.is_bound(view) && view.is_fixed();
+        if may_repeat && self.plan.is_repeatable || !self.may_wait() || is_in_vain {
             return Ok(());
         }
         let waited = Box::pin(self.wait_for_current(view)).await;
         self.unless_tolerated(waited, ())
     }
 
-    /// Whether it is a query under an XID whose snapshot is already fixed. A wait could not change its result,
-    /// and would only let that grow stale, so the global commit waits instead.
+    /// Whether its result is the same whatever it waits for, provided that the transaction keeps its snapshot.
+    /// A wait would only let that grow stale or hold up the writer, so the global commit or the next write waits.
     fn is_bound(&self, view: &View) -> bool {
-        matches!(self.fallback, Fallback::Depend(_)) && self.plan.is_query() && view.is_fixed()
+        match self.fallback {
+            Fallback::Depend(_) => self.plan.is_query() || view.exclusive.is_some(),
+            Fallback::Doubt => view.exclusive.is_some(),
+            Fallback::Fail | Fallback::GoOn | Fallback::Note => false,
+        }
     }
 
     async fn wait_for_current(&mut self, view: &View) -> Result<(), Error> {
         for round in 0..limits::SEARCH_ROUNDS {
-            let now = clock::now();
-            let Some(matches) = self
-                .matches(
-                    view,
-                    Window {
-                        from: now,
-                        until: now,
-                    },
-                    round == 0,
-                )
-                .await?
-            else {
+            let Some(matches) = self.matches(view, Window::now(), round == 0).await? else {
                 break;
             };
             let left = self.wait(view, &matches, true).await?;
@@ -277,8 +270,7 @@ impl<DB: Dialect> Inquiry<DB> {
         if !self.plan.writes() && self.has_doubts() {
             self.note_reread(view);
         }
-        let syntax = DB::SYNTAX.unwrap_or(Syntax::Postgres);
-        let window = view.window(&self.plan, syntax, self.began, keeps_snapshot);
+        let window = view.window(&self.plan, DB::SYNTAX, self.began, keeps_snapshot);
         if self.plan.tables.is_empty() || self.pool.was_quiet(&self.plan.tables, window).await {
             return Ok(Verdict::Decided);
         }
@@ -286,7 +278,7 @@ impl<DB: Dialect> Inquiry<DB> {
             && !keeps_snapshot
             && self.plan.is_repeatable
             && self.runs < limits::SEARCH_ATTEMPTS;
-        if keeps_snapshot && matches!(self.fallback, Fallback::Depend(_)) && self.plan.is_query() {
+        if keeps_snapshot && self.is_bound(view) {
             self.waiting.set_patience(Duration::ZERO);
         }
         let verdict = Box::pin(self.judge(view, window, may_repeat)).await;
@@ -310,10 +302,10 @@ impl<DB: Dialect> Inquiry<DB> {
             return Ok(standing(self));
         };
         let left = match self.fallback {
-            Fallback::Note => return Ok(self.doubt(view, matches.writers)),
+            Fallback::Note => return Ok(self.doubt(matches.writers)),
             Fallback::Doubt => match self.wait(view, &matches, may_repeat).await {
                 Ok(left) => left,
-                Err(_) => return Ok(self.doubt(view, matches.writers)),
+                Err(_) => return Ok(self.doubt(matches.writers)),
             },
             _ => self.wait(view, &matches, may_repeat).await?,
         };
@@ -332,7 +324,7 @@ impl<DB: Dialect> Inquiry<DB> {
             _ if is_outdated => Ok(Verdict::Repeat),
             _ if open.is_empty() => Ok(standing(self)),
             (Some(_), _) if may_repeat && left.rolling_back.is_empty() => Ok(Verdict::Repeat),
-            (_, Fallback::Doubt | Fallback::Note) => Ok(self.doubt(view, matches.writers)),
+            (_, Fallback::Doubt | Fallback::Note) => Ok(self.doubt(matches.writers)),
             (Some(undone), _) => Err(Error::StaleRead {
                 undone,
                 is_read_again: true,
@@ -377,7 +369,7 @@ impl<DB: Dialect> Inquiry<DB> {
         let queued = own
             .filter(|_| may_queue)
             .map(|own| (own, self.values.identity(&self.plan)));
-        let writers = pool.candidates((&self.plan.tables, window), queued, is_relevant);
+        let writers = pool.candidates((&self.plan.tables, view, window), queued, is_relevant);
         let (mut writers, must_queue) = writers.await.map_err(Error::database(LOOKING))?;
         let mut table = String::new();
         if !writers.is_empty() {

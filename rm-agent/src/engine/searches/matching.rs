@@ -19,10 +19,7 @@ use super::{
 };
 use crate::{
     at::{
-        access::{
-            Syntax,
-            search::{Condition, Probe, Relation},
-        },
+        access::search::{Condition, Probe, Relation},
         named::keys::Parameter,
     },
     limits,
@@ -37,11 +34,6 @@ pub(super) struct Comparison<'a, DB: Dialect> {
 }
 
 impl<'a, DB: Dialect> Comparison<'a, DB> {
-    const SYNTAX: Syntax = match DB::SYNTAX {
-        Some(syntax) => syntax,
-        None => Syntax::Postgres,
-    };
-
     /// The writers that match, and one of the tables in which they do.
     pub(super) async fn matching(&self, plan: &Plan) -> (BTreeSet<Xid>, String) {
         let (mut matching, mut table) = (BTreeSet::new(), String::new());
@@ -54,7 +46,7 @@ impl<'a, DB: Dialect> Comparison<'a, DB> {
                 matching.extend((whole.is_some() || tables.is_none()).then_some(writer));
             }
         }
-        let parameters = self.parameters();
+        let parameters = self.values.parameters();
         for scan in plan.scans().iter().filter(|_| !plan.is_covered_by_locks) {
             let known = matching.len();
             self.add_matching(
@@ -74,7 +66,7 @@ impl<'a, DB: Dialect> Comparison<'a, DB> {
 
     /// The writers that have changed a value which the statement overwrites, unless its row was read again.
     pub(super) async fn overwritten(&self, plan: &Plan, read: &Read) -> BTreeSet<Xid> {
-        let (parameters, mut matching) = (self.parameters(), BTreeSet::new());
+        let (parameters, mut matching) = (self.values.parameters(), BTreeSet::new());
         for scan in plan
             .scans()
             .iter()
@@ -94,7 +86,7 @@ impl<'a, DB: Dialect> Comparison<'a, DB> {
 
     /// The rows that a query names by their keys, and their writers.
     pub(super) fn named_rows(&self, plan: &Plan) -> Vec<(Xid, RowId)> {
-        let (parameters, mut rows) = (self.parameters(), Vec::new());
+        let (parameters, mut rows) = (self.values.parameters(), Vec::new());
         for scan in plan.scans().iter().filter(|scan| scan.is_keyed) {
             let table = &scan.probe.tables[0];
             let choices = scan
@@ -112,7 +104,7 @@ impl<'a, DB: Dialect> Comparison<'a, DB> {
             let is_named = |version: &Version<'_>| {
                 choices
                     .iter()
-                    .all(|it| it.include(&version.cells, Self::SYNTAX) == Some(true))
+                    .all(|it| it.include(&version.cells, DB::SYNTAX) == Some(true))
             };
             rows.extend(
                 versions
@@ -124,15 +116,6 @@ impl<'a, DB: Dialect> Comparison<'a, DB> {
         rows
     }
 
-    /// A hash of a statement and its values.
-    pub(super) fn identity(&self, plan: &Plan) -> u64 {
-        self.values.identity(plan)
-    }
-
-    fn parameters(&self) -> Vec<Parameter> {
-        self.values.parameters()
-    }
-
     fn versions(
         &self,
         writer: Xid,
@@ -141,7 +124,7 @@ impl<'a, DB: Dialect> Comparison<'a, DB> {
     ) -> Option<Vec<Version<'a>>> {
         versions::of(
             (writer, &self.candidates[&writer]),
-            Self::SYNTAX,
+            DB::SYNTAX,
             relation,
             depends_on,
         )
@@ -162,8 +145,7 @@ impl<'a, DB: Dialect> Comparison<'a, DB> {
                     .iter()
                     .zip(pairs)
                     .filter(|(_, (old, new))| old != new);
-                columns
-                    .extend(changed.filter_map(|(it, _)| relation.column(&it.name, Self::SYNTAX)));
+                columns.extend(changed.filter_map(|(it, _)| relation.column(&it.name, DB::SYNTAX)));
             }
         }
         columns
@@ -201,7 +183,7 @@ impl<'a, DB: Dialect> Comparison<'a, DB> {
             versions.retain(|version| {
                 let met = choices
                     .iter()
-                    .map(|it| it.as_ref()?.include(&version.cells, Self::SYNTAX));
+                    .map(|it| it.as_ref()?.include(&version.cells, DB::SYNTAX));
                 let met = Vec::from_iter(met);
                 is_match |= met.iter().all(|met| *met == Some(true));
                 !met.contains(&Some(false))
@@ -296,7 +278,7 @@ impl<'a, DB: Dialect> Comparison<'a, DB> {
 
     /// The client never gets a probe's error, which could show a row that it may not read.
     async fn run(&self, draft: &Draft<'_>) -> Option<Vec<Xid>> {
-        let probe = DB::search_sql()?.probe(draft, self.values)?;
+        let probe = DB::search_sql().probe(draft, self.values)?;
         let rows = self.pool.look_up(probe, Author::Client).await;
         let rows = rows
             .inspect_err(|error| tracing::debug!(%error, "could not probe a search"))

@@ -10,10 +10,7 @@ use std::{
 use super::{AtPool, Dialect, Name, Role, catalog::Object};
 use crate::{
     at::{
-        access::{
-            Syntax,
-            search::{Change, Event, Mentions, Relation, Scan, Search, Sought},
-        },
+        access::search::{Change, Event, Mentions, Relation, Scan, Search, Sought},
         statement::TableName,
     },
     clock, limits,
@@ -28,6 +25,8 @@ pub(crate) struct Text<'a> {
     pub(crate) is_prepared: bool,
     /// Present for a client of the proxy on PostgreSQL, whose locking reads nothing else checks.
     pub(crate) role: Option<&'a Arc<str>>,
+    /// MySQL scans its whole catalog for those, so AT does without them there.
+    pub(crate) follows_cascades: bool,
 }
 
 #[derive(Debug)]
@@ -97,6 +96,8 @@ impl Plan {
     }
 }
 
+pub(super) type PlanKey = (Role, bool, Arc<str>);
+
 type Objects = HashMap<Name, Arc<Object>>;
 
 fn unqualified(table: &str) -> Name {
@@ -118,7 +119,10 @@ struct Reach {
 }
 
 impl Reach {
-    fn of(search: &Search, objects: &Objects) -> Self {
+    fn of(draft: &Draft) -> Self {
+        let Draft {
+            search, objects, ..
+        } = draft;
         let (mut reach, mut seen) = (Self::default(), HashSet::new());
         let mut pending = vec![&search.mentions];
         let mut follow = |mentions: &'_ Mentions| seen.insert(std::ptr::from_ref(mentions));
@@ -162,6 +166,13 @@ impl Reach {
                     let fired = object.triggers.iter().filter(|it| it.0 == *event);
                     pending.extend(fired.map(|it| &it.1).filter(|it| follow(it)));
                 }
+                if draft.follows_cascades
+                    && *event != Event::Insert
+                    && let Some(object) = reach.object(objects, Name::Cascades(name.clone()))
+                {
+                    let actions = object.actions(*event, &mentions.updated);
+                    pending.extend(actions.filter(|it| follow(it)));
+                }
             }
         }
         reach
@@ -178,6 +189,7 @@ impl Reach {
 struct Draft {
     search: Search,
     role: Role,
+    follows_cascades: bool,
     objects: Objects,
     /// When the oldest of them was read.
     read: Instant,
@@ -240,10 +252,7 @@ impl<DB: Dialect> AtPool<DB> {
     /// Adds the cached objects to a draft.
     fn reach_from_cache(&self, draft: &mut Draft) -> Reach {
         loop {
-            let (reach, known) = (
-                Reach::of(&draft.search, &draft.objects),
-                draft.objects.len(),
-            );
+            let (reach, known) = (Reach::of(draft), draft.objects.len());
             for name in &reach.missing {
                 let key = (draft.role.clone(), name.clone());
                 if let Some((object, read)) = self.searches().objects.get(&key) {
@@ -314,16 +323,18 @@ impl<DB: Dialect> AtPool<DB> {
     }
 }
 
-fn cache_key(text: Text<'_>) -> Option<(Role, Arc<str>)> {
+fn cache_key(text: Text<'_>) -> Option<PlanKey> {
     let is_cached = |sql: &&str| text.is_prepared && sql.len() <= limits::MAX_REMEMBERED_SQL_BYTES;
-    Some((text.role.cloned(), text.sql.filter(is_cached)?.into()))
+    let sql = text.sql.filter(is_cached)?.into();
+    Some((text.role.cloned(), text.follows_cascades, sql))
 }
 
 fn draft<DB: Dialect>(text: Text<'_>) -> Draft {
-    let syntax = DB::SYNTAX.unwrap_or(Syntax::Postgres);
+    let syntax = DB::SYNTAX;
     Draft {
         search: (text.sql).map_or_else(|| Search::unknown(syntax), |sql| Search::of(sql, syntax)),
         role: text.role.cloned(),
+        follows_cascades: text.follows_cascades,
         objects: Objects::new(),
         read: clock::now(),
         is_cacheable: true,

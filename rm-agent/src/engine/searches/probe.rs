@@ -33,7 +33,15 @@ pub(crate) trait Render {
     }
 
     /// A derived table `v` with these columns and rows.
-    fn rows(names: &[String], rows: &[Vec<String>]) -> String;
+    fn rows(names: &[String], rows: &[Vec<String>]) -> String {
+        let select = |row: &Vec<String>| {
+            let values = row.iter().zip(names);
+            let values = values.map(|(value, name)| format!("{value} AS {name}"));
+            format!("SELECT {}", Vec::from_iter(values).join(", "))
+        };
+        let selects = Vec::from_iter(rows.iter().map(select));
+        format!("({}) v", selects.join(" UNION ALL "))
+    }
 }
 
 pub(crate) struct Draft<'a> {

@@ -1,6 +1,6 @@
 //! Reads and keeps the undo records whose rows searches are compared with.
 //!
-//! A record keeps its rows after an undo, because an older snapshot still sees them.
+//! A record keeps its rows after an undo, because an older snapshot still sees them. On SQLite they are then unknown.
 
 use std::{
     collections::HashMap,
@@ -16,7 +16,10 @@ use parking_lot::Mutex;
 use super::{AtPool, Author, Dialect, Statement};
 use crate::{
     at::codec::{UndoRecord, UndoTable},
-    engine::{phase_two::finish::UNDOABLE, pool::crowd::RecordId},
+    engine::{
+        phase_two::finish::{UNDOABLE, UNDONE},
+        pool::crowd::RecordId,
+    },
     limits,
 };
 
@@ -120,10 +123,9 @@ impl<DB: Dialect> AtPool<DB> {
         }
         for ids in missing.chunks(RECORDS_PER_READ) {
             let key = |(xid, branch): &RecordId| format!("xid = {xid} AND branch_id = {branch}");
-            // A rollback that precedes a branch's commit leaves a record without keys, which blocks it.
             let query = format!(
                 "SELECT xid, branch_id, rollback_info FROM undo_log \
-                 WHERE ({}) AND (log_status = {UNDOABLE} OR undone_by IS NOT NULL)",
+                 WHERE ({}) AND log_status IN ({UNDOABLE}, {UNDONE})",
                 Vec::from_iter(ids.iter().map(key)).join(" OR ")
             );
             for row in self.look_up(Statement::text(query), Author::Agent).await? {

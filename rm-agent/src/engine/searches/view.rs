@@ -2,14 +2,26 @@
 
 use std::{collections::BTreeSet, time::Instant};
 
-use super::Plan;
-use crate::{at::access::Syntax, clock};
+use tokio::sync::OnceCell;
+
+use super::{Plan, writers::Listing};
+use crate::{at::access::Syntax, clock, context::Kind, registrar::Refused};
 
 /// The time in which a statement has taken its snapshot.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Window {
     pub(super) from: Instant,
     pub(super) until: Instant,
+}
+
+impl Window {
+    pub(super) fn now() -> Self {
+        let now = clock::now();
+        Self {
+            from: now,
+            until: now,
+        }
+    }
 }
 
 #[derive(Clone, Debug, Default)]
@@ -21,15 +33,32 @@ pub(crate) struct View {
     /// The tables that it may have written, as in [`Plan::tables`].
     written: BTreeSet<String>,
     pub(super) holds_locks: bool,
+    /// Present if it has locked the whole database. The undecided branches then stay the same, and are listed once.
+    pub(super) exclusive: Option<OnceCell<Listing>>,
+    /// Why it must not write: its snapshot lacks rows that an ordinary query has sought.
+    outdated: Option<Refused>,
 }
 
 /// Whether a statement sees its transaction's snapshot, if that keeps one. InnoDB's writes see the latest rows.
 fn sees_snapshot(plan: &Plan, syntax: Syntax) -> bool {
     let search = &plan.search;
-    syntax == Syntax::Postgres || search.reads_snapshot && search.mentions.written.is_empty()
+    match syntax {
+        Syntax::Postgres => true,
+        Syntax::MySql => search.reads_snapshot && search.mentions.written.is_empty(),
+        Syntax::Sqlite => false,
+    }
 }
 
 impl View {
+    /// That of a transaction which has just locked the whole database.
+    pub(crate) fn exclusive() -> Self {
+        Self {
+            holds_locks: true,
+            exclusive: Some(OnceCell::new()),
+            ..Self::default()
+        }
+    }
+
     /// Notes that the transaction may take its snapshot from this time on.
     pub(crate) fn open(&mut self, at: Instant) {
         self.opened = Some(self.opened.map_or(at, |opened| opened.min(at)));
@@ -81,6 +110,31 @@ impl View {
                 _ => *self.fixed.get_or_insert(now),
             },
         }
+    }
+
+    /// The earliest time of a snapshot that the transaction has taken.
+    pub(crate) fn opened(&self) -> Option<Instant> {
+        self.opened
+    }
+
+    /// The same if the next statement would see that snapshot, provided that the transaction keeps it.
+    pub(crate) fn snapshot_for(&self, plan: &Plan, syntax: Syntax) -> Option<Instant> {
+        self.opened.filter(|_| sees_snapshot(plan, syntax))
+    }
+
+    /// Precedes a statement in XA, and takes the [check](super::AtPool::check_snapshot) of its snapshot. Ordinary
+    /// work may go on until it `writes`, because a report is consistent in any snapshot.
+    pub(crate) fn admit(
+        &mut self,
+        check: Result<(), Refused>,
+        kind: Kind,
+        writes: bool,
+    ) -> Result<(), Refused> {
+        if kind.xid().is_some() {
+            return check;
+        }
+        self.outdated = self.outdated.take().or(check.err());
+        self.outdated.clone().filter(|_| writes).map_or(Ok(()), Err)
     }
 
     /// Whether the transaction keeps a snapshot that it has already taken.

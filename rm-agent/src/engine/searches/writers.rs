@@ -19,7 +19,7 @@ use tokio::time::timeout;
 use super::{
     AtPool, Author, Dialect, Statement,
     records::{Record, record_id},
-    view::Window,
+    view::{View, Window},
 };
 use crate::{
     clock,
@@ -32,7 +32,7 @@ use crate::{
 pub(super) type Candidates = BTreeMap<Xid, Vec<Arc<Record>>>;
 
 /// Each branch, and the time by which it was undone if it has been.
-type Listing = BTreeMap<RecordId, Option<Instant>>;
+pub(super) type Listing = BTreeMap<RecordId, Option<Instant>>;
 
 /// The coordinator keeps the times of branches in whole milliseconds.
 const ROUNDING: Duration = Duration::from_millis(2);
@@ -143,7 +143,7 @@ impl<DB: Dialect> AtPool<DB> {
     }
 
     async fn list_in_database(&self, window: Window) -> Result<Listing, sqlx::Error> {
-        let sql = DB::search_sql().expect("only called if searches are guarded");
+        let sql = DB::search_sql();
         let query = sql.records_query(clock::now() - window.from + limits::UNDO_COMMIT_SLACK);
         let rows = self.look_up(Statement::text(query), Author::Agent).await?;
         let entry = |row: &DB::Row| {
@@ -157,7 +157,7 @@ impl<DB: Dialect> AtPool<DB> {
     /// during the window. Also returns whether the search that `queued` names must queue behind its equals.
     pub(super) async fn candidates(
         &self,
-        (tables, window): (&[String], Window),
+        (tables, view, window): (&[String], &View, Window),
         queued: Option<(Xid, u64)>,
         is_relevant: impl Fn(Xid) -> bool,
     ) -> Result<(Candidates, bool), sqlx::Error> {
@@ -168,9 +168,13 @@ impl<DB: Dialect> AtPool<DB> {
             search: queued.map_or(0, |it| it.1),
             ..AskWriters::default()
         };
-        let (mut listing, must_queue) = match self.list_at_coordinator(question, window).await {
-            Some(listed) => listed,
-            None => (Box::pin(self.list_in_database(window)).await?, false),
+        let in_database = || Box::pin(self.list_in_database(window));
+        let (mut listing, must_queue) = if let Some(listing) = &view.exclusive {
+            (listing.get_or_try_init(in_database).await?.clone(), false)
+        } else if let Some(listed) = self.list_at_coordinator(question, window).await {
+            listed
+        } else {
+            (in_database().await?, false)
         };
         let xid = |id: &RecordId| Xid::from_u64(id.0.cast_unsigned());
         listing.retain(|id, _| xid(id).is_some_and(&is_relevant));

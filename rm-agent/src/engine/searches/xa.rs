@@ -1,7 +1,8 @@
 //! Makes a statement in XA wait for the [hidden](super::hidden) rows of prepared branches.
 //!
 //! Unlike a held session, a branch cannot see the earlier branches of its own transaction, and a wait for
-//! those would never end. Such a statement is refused.
+//! those would never end. Such a statement is refused. So is a query whose transaction keeps a snapshot that lacks
+//! the rows of a branch which was prepared before it.
 
 use std::{collections::VecDeque, time::Instant};
 
@@ -12,7 +13,7 @@ use accede_proto::{
 };
 use tokio::time::{sleep, timeout};
 
-use super::{AtPool, Dialect, Searcher, waiting::Waiting};
+use super::{AtPool, Dialect, Searcher, hidden::identity, waiting::Waiting};
 use crate::{
     clock,
     error::Error,
@@ -20,14 +21,9 @@ use crate::{
     registrar::{RefusalCode, Refused},
 };
 
-fn wanted(footprint: &Footprint, searcher: &Searcher) -> Vec<RowSet> {
-    let all = footprint
-        .found
-        .iter()
-        .chain(&footprint.searched)
-        .chain(&footprint.looked_up);
+fn wanted<'f>(footprint: &'f Footprint, searcher: &Searcher) -> impl Iterator<Item = &'f RowSet> {
     let waits = searcher.kind.xid().is_some() || searcher.reader.waits;
-    all.filter(|_| waits).cloned().collect()
+    footprint.sought().filter(move |_| waits)
 }
 
 /// The latest queries that have not waited, oldest first.
@@ -74,28 +70,41 @@ impl<DB: Dialect> AtPool<DB> {
         if searcher.kind.xid().is_none() && !searcher.reader.waits {
             return !footprint.overwritten.is_empty();
         }
-        let tables = Vec::from_iter(wanted(footprint, searcher).into_iter().map(|it| it.table));
+        let tables = Vec::from_iter(wanted(footprint, searcher).map(|it| it.table.clone()));
         self.renew_quiet(&tables);
         !tables.is_empty() && self.quiet(&tables).is_none_or(|it| it.until < clock::now())
     }
 
+    /// `snapshot` is the time of an earlier statement's snapshot that this one may see. Returns whether that must
+    /// be [checked](Self::check_snapshot).
+    ///
     /// # Errors
     /// If the statement may miss rows of its own global transaction, or has waited too long.
     pub(crate) async fn before_xa_statement(
         &self,
         footprint: &Footprint,
         searcher: &Searcher,
-    ) -> Result<(), Error> {
-        let (rows, xid) = (wanted(footprint, searcher), searcher.kind.xid());
+        snapshot: Option<Instant>,
+    ) -> Result<bool, Error> {
+        let rows = Vec::from_iter(wanted(footprint, searcher).cloned());
         if rows.is_empty() {
-            return Ok(());
+            return Ok(false);
         }
+        let xid = searcher.kind.xid();
+        let queued = xid.map(|xid| (xid, identity(&rows)));
+        let ask = async || {
+            let mut hiders = self.ask_hiders(&rows, snapshot, queued).await?;
+            let may_be_outdated = snapshot.is_some() && hiders.list.iter().any(|it| it.was_hidden);
+            hiders.list.retain(|it| !it.is_visible);
+            let hiders = self.without_proven(hiders, (&rows, &footprint.proofs), queued);
+            Some((hiders.await?, may_be_outdated))
+        };
         let deadline = clock::now() + searcher.wait_limit;
-        let hiders = loop {
-            match self.present_hiders(xid, &rows, &footprint.proofs).await {
-                Some(hiders) => break hiders,
+        let (hiders, may_be_outdated) = loop {
+            match ask().await {
+                Some(answer) => break answer,
                 // Ordinary work must go on without the coordinator.
-                None if xid.is_none() => return Ok(()),
+                None if xid.is_none() => return Ok(false),
                 None if clock::now() < deadline => sleep(limits::BLOCKED_AGAIN).await,
                 None => {
                     let message = "only the coordinator knows which undecided rows this statement \
@@ -120,10 +129,30 @@ impl<DB: Dialect> AtPool<DB> {
                     .to_owned(),
             }),
             None if hiders.call_for_wait() => {
-                Ok(self.await_prepared(&hiders, searcher).await.map(drop)?)
+                self.await_prepared(&hiders, searcher).await?;
+                Ok(may_be_outdated)
             }
-            None => Ok(()),
+            None => Ok(may_be_outdated),
         }
+    }
+
+    /// Follows the wait of a query that will see the snapshot from this time.
+    ///
+    /// # Errors
+    /// If that lacks some of these rows, although their branch had been prepared.
+    pub(crate) async fn check_snapshot(&self, rows: &[RowSet], at: Instant) -> Result<(), Refused> {
+        let mut hiders = self.hiders(rows, at).await.unwrap_or_default();
+        hiders.list.retain(|it| it.was_hidden && it.has_committed);
+        let Some(writer) = hiders.list.first() else {
+            return Ok(());
+        };
+        let message = format!(
+            "this local transaction's snapshot lacks {} that global transaction {} has committed; retry the \
+             local transaction, or use READ COMMITTED",
+            hiders.subject(),
+            writer.xid
+        );
+        Err(Refused::new(RefusalCode::HolderBlocked, message))
     }
 
     /// Precedes a write that would overwrite these changes, and fails if one of them commits.
@@ -186,21 +215,26 @@ impl<DB: Dialect> AtPool<DB> {
         Err(waiting.refusal(request.writers[0], &what))
     }
 
-    /// Follows the registration of a branch.
-    pub(crate) async fn report_xa_branch(&self, xid: Xid, changes: Changes) {
-        if changes.sets().is_empty() {
-            return;
-        }
-        // The branch is prepared, so its commit must not fail. The report goes on during a longer outage.
-        let pool = self.clone();
-        let report = tokio::spawn(async move {
-            if let Err(error) = pool
-                .report_hidden(xid, changes.into_sets(), limits::XA_REPORT_PATIENCE)
-                .await
-            {
-                tracing::warn!(%xid, %error, "could not report the rows of an XA branch, so searches may miss them");
-            }
+    /// Follows the registration of a branch. The report travels while that is prepared, and the local commit
+    /// must await it.
+    pub(crate) fn report_xa_branch(
+        &self,
+        xid: Xid,
+        changes: Changes,
+    ) -> impl Future<Output = ()> + use<DB> {
+        let (pool, rows, limit) = (self.clone(), changes.into_sets(), self.lock_wait());
+        // The commit of a prepared branch must not fail. The report goes on during a longer outage.
+        let report = (!rows.is_empty()).then(|| {
+            tokio::spawn(async move {
+                if let Err(error) = pool.report_hidden(xid, rows, limits::XA_REPORT_PATIENCE).await {
+                    tracing::warn!(%xid, %error, "could not report the rows of an XA branch, so searches may miss them");
+                }
+            })
         });
-        let _ = timeout(self.lock_wait(), report).await;
+        async move {
+            if let Some(report) = report {
+                let _ = timeout(limit, report).await;
+            }
+        }
     }
 }

@@ -62,10 +62,7 @@ pub(crate) fn replay<'c, DB: Dialect>(steps: Vec<Step<DB>>) -> Steps<'c, DB> {
 }
 
 fn migration_in<DB: Dialect>(statement: &Statement<DB>) -> Option<Migration> {
-    Migration::of(
-        statement.sql.as_str(),
-        DB::SYNTAX.unwrap_or(Syntax::Postgres),
-    )
+    Migration::of(statement.sql.as_str(), DB::SYNTAX)
 }
 
 /// The output of a statement that has affected no rows.
@@ -130,7 +127,7 @@ impl<DB: Dialect> AtConnection<DB> {
                 }
                 Verb::Definition if let Some(migration) = migration_in(&statement) => {
                     // Only a transaction lets it check again while it has its locks.
-                    if migration.reach > Reach::Extends && DB::SYNTAX == Some(Syntax::Postgres) {
+                    if migration.reach > Reach::Extends && DB::SYNTAX == Syntax::Postgres {
                         return self.run_with_retries(&statement).await.map(replay::<DB>);
                     }
                     DB::before_migration(self, &migration, true).await?;
@@ -216,6 +213,7 @@ impl<DB: Dialect> AtConnection<DB> {
         statement: Statement<DB>,
     ) -> BoxFuture<'_, Result<Steps<'_, DB>, sqlx::Error>> {
         Box::pin(async move {
+            Box::pin(self.begin_exclusively(&statement)).await?;
             // What the session allows the agent to plan is known only after BEGIN.
             if !DB::plans_first(&self.pool) || DB::COMMITS_IMPLICITLY {
                 self.begin_if_idle().await?;

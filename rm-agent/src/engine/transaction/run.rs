@@ -37,6 +37,7 @@ impl<DB: Dialect> AtConnection<DB> {
         if let Some(pieces) = statement.split(DB::split) {
             return self.run_pieces(pieces).await.map(replay::<DB>);
         }
+        Box::pin(self.begin_exclusively(&statement)).await?;
         self.begin_if_needed_to_plan().await?;
         let plan = self.prepare(&statement).await?;
         if DB::only_reads(&plan) {
@@ -91,9 +92,7 @@ impl<DB: Dialect> AtConnection<DB> {
                 reviewed.map_err(|error| self.fail_with(error.into()))?;
                 self.state = State::Open;
                 let mut results = steps.iter().filter_map(|step| step.as_ref().left());
-                if DB::SYNTAX == Some(Syntax::Postgres)
-                    && results.all(|it| DB::rows_changed(it) == 0)
-                {
+                if DB::SYNTAX == Syntax::Postgres && results.all(|it| DB::rows_changed(it) == 0) {
                     self.own_branch().turns.note_no_rows();
                 }
                 Ok(steps)

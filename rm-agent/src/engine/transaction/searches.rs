@@ -2,39 +2,40 @@
 
 use std::sync::Arc;
 
-use accede_proto::v1::RowSet;
 use futures_util::TryStreamExt as _;
 
-use super::{AtConnection, State, fail_with, statement::Statement};
+use super::{AtConnection, State, branch::Branch, fail_with, statement::Statement};
 use crate::{
+    at::access::Syntax,
     context::Kind,
     engine::{
         dialect::{Dialect, Step, Steps},
         pool::{AtPool, connection::PooledConnection},
         reads::Basis,
-        searches::{Inquiry, Plan, Reader, Searcher, StaleReads, Text, Values, Verdict},
+        searches::{Inquiry, Plan, Reader, Searcher, Text, Values, Verdict, View},
     },
     error::{Error, is_retryable},
     limits,
 };
 
 impl<DB: Dialect> Statement<DB> {
-    fn search_text(&self) -> Text<'_> {
+    pub(crate) fn search_text(&self) -> Text<'_> {
         Text {
             sql: Some(self.sql.as_str()),
             is_prepared: self.has_arguments(),
             role: None,
+            follows_cascades: DB::SYNTAX != Syntax::MySql,
         }
     }
 
-    fn values(&self) -> Values<DB> {
+    pub(crate) fn values(&self) -> Values<DB> {
         Values::Bound(self.has_arguments().then(|| self.arguments()))
     }
 }
 
 impl<DB: Dialect> AtPool<DB> {
     /// The current task as a searcher, unless its statements do not wait.
-    fn searcher(&self, kind: Kind) -> Option<Searcher> {
+    pub(crate) fn searcher(&self, kind: Kind) -> Option<Searcher> {
         let wait_limit = kind.lock_wait_limit(self.lock_wait());
         let waits = !matches!(kind, Kind::Plain | Kind::ReadOnly) && self.guards_searches();
         waits.then(|| Searcher {
@@ -42,23 +43,6 @@ impl<DB: Dialect> AtPool<DB> {
             wait_limit: wait_limit.saturating_sub(limits::LOCK_WAIT_MARGIN),
             reader: Reader::of_task(),
         })
-    }
-
-    /// Precedes a statement of an XA transaction, and returns the rows that it may change.
-    pub(crate) async fn search_in_xa(
-        &self,
-        statement: &Statement<DB>,
-        (kind, stale_reads): (Kind, &mut StaleReads),
-    ) -> Result<Vec<RowSet>, Error> {
-        let Some(searcher) = self.searcher(kind) else {
-            return Ok(Vec::new());
-        };
-        let plan = self.search_plan(statement.search_text()).await;
-        let footprint = plan.footprint(&statement.values());
-        self.check_stale_reads(stale_reads.note(&footprint, &searcher), &searcher)
-            .await?;
-        self.before_xa_statement(&footprint, &searcher).await?;
-        Ok(footprint.changed)
     }
 
     async fn inquire(
@@ -151,7 +135,47 @@ fn reviewed<'c, DB: Dialect, C: Send>(
     })
 }
 
+impl<DB: Dialect> Branch<DB> {
+    fn searcher(&self) -> Searcher {
+        Searcher {
+            kind: self.kind,
+            wait_limit: self.wait_limit(),
+            reader: self.reader.unwrap_or_else(Reader::of_task),
+        }
+    }
+}
+
 impl<DB: Dialect> AtConnection<DB> {
+    /// Precedes a statement. If that would lock the whole database, this does so at a time when no undecided row
+    /// matches it, because nothing can be undone afterward.
+    pub(super) async fn begin_exclusively(
+        &mut self,
+        statement: &Statement<DB>,
+    ) -> Result<(), sqlx::Error> {
+        if DB::STATEMENTS_WAIT || self.state != State::Idle || !self.pool.guards_searches() {
+            return Ok(());
+        }
+        let searcher = self.own_branch().searcher();
+        let (_, Some(mut inquiry)) = self.pool.inquire(statement, searcher).await else {
+            return Ok(());
+        };
+        let settled = inquiry.before_write(&View::default()).await;
+        settled.map_err(|error| self.fail_with(error.into()))?;
+        loop {
+            self.begin_if_idle().await?;
+            let obstacles = inquiry.obstacles(&self.own_branch().basis.view).await;
+            let Some(obstacles) = obstacles.map_err(|error| self.fail_with(error.into()))? else {
+                return Ok(());
+            };
+            self.state = State::Busy;
+            self.pooled.roll_back().await?;
+            self.state = State::Idle;
+            if !inquiry.outlast(obstacles).await {
+                return Ok(());
+            }
+        }
+    }
+
     /// Precedes a statement, and leaves its inquiry with the branch. Returns whether it has one.
     /// `may_repeat` says that it is a query which sees the latest rows.
     pub(super) async fn begin_search(
@@ -159,25 +183,20 @@ impl<DB: Dialect> AtConnection<DB> {
         statement: &Statement<DB>,
         may_repeat: bool,
     ) -> Result<bool, Error> {
-        let (pool, Some(branch), Some(syntax)) = (&self.pool, &mut self.branch, DB::SYNTAX) else {
+        let (pool, Some(branch)) = (&self.pool, &mut self.branch) else {
             return Ok(false);
         };
         branch.inquiry = None;
         if !pool.guards_searches() {
             return Ok(false);
         }
-        let searcher = Searcher {
-            kind: branch.kind,
-            wait_limit: branch.wait_limit(),
-            reader: branch.reader.unwrap_or_else(Reader::of_task),
-        };
-        let (plan, mut inquiry) = pool.inquire(statement, searcher).await;
+        let (plan, mut inquiry) = pool.inquire(statement, branch.searcher()).await;
         if let Some(inquiry) = &mut inquiry {
             inquiry
                 .wait_in_advance(&branch.basis.view, may_repeat)
                 .await?;
         }
-        branch.basis.view.note(&plan, syntax);
+        branch.basis.view.note(&plan, DB::SYNTAX);
         branch.inquiry = inquiry.map(Box::new);
         Ok(!plan.tables.is_empty())
     }

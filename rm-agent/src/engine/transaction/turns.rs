@@ -117,7 +117,7 @@ impl<DB: Dialect> AtPool<DB> {
         if let Some(known) = is_cached.then(|| self.accesses().peek(sql)).flatten() {
             return known;
         }
-        let access = Arc::new(Access::of(sql, DB::SYNTAX.unwrap_or(Syntax::Postgres)));
+        let access = Arc::new(Access::of(sql, DB::SYNTAX));
         if is_cached {
             (self.accesses()).insert(sql.into(), Arc::clone(&access), clock::now());
         }
@@ -199,9 +199,7 @@ impl LocalTurns {
         } else {
             held
         };
-        let backend = statement
-            .backend
-            .filter(|_| DB::SYNTAX == Some(Syntax::Postgres));
+        let backend = statement.backend.filter(|_| DB::SYNTAX == Syntax::Postgres);
         self.turns = Some(Arc::clone(turns));
         for key in &keys.rows {
             if self.rows.iter().any(|row| row.key == *key) {
@@ -383,7 +381,7 @@ impl<DB: Dialect> AtConnection<DB> {
         statement: &Statement<DB>,
         plan: &DB::Plan,
     ) -> Result<Option<Names>, Refused> {
-        if DB::SYNTAX.is_none() {
+        if !DB::STATEMENTS_WAIT {
             return Ok(None);
         }
         let access = &*(self.pool).access(statement.sql.as_str(), statement.has_arguments());

@@ -7,6 +7,7 @@ pub(crate) mod name;
 pub(crate) mod open;
 pub(crate) mod orders;
 pub(crate) mod pool;
+mod searches;
 pub(crate) mod statement;
 pub(crate) mod transaction;
 

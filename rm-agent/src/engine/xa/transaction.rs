@@ -6,14 +6,16 @@ use accede_proto::{Xid, rows::Changes};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use sqlx::Either;
 
-use super::statement::{Text, Writes};
+use super::{
+    searches::Searches,
+    statement::{Text, Writes},
+};
 use crate::{
     at::savepoint::SavepointCommand,
     context::Kind,
     engine::{
         dialect::{Concurrent, Step, Steps},
         pool::{AtPool, connection::PooledConnection},
-        searches::StaleReads,
         transaction::{
             branch::Branch,
             broken_by, fail_with,
@@ -25,7 +27,6 @@ use crate::{
         },
     },
     error::{Error, is_retryable},
-    registrar::RowLocks,
 };
 
 /// A local transaction on a connection of an [`XaPool`](super::pool::XaPool).
@@ -101,7 +102,7 @@ pub struct XaConnection<DB: Concurrent> {
     /// `None` outside a global transaction.
     pub(crate) branch: Option<Branch<DB>>,
     kind: Kind,
-    stale_reads: StaleReads,
+    searches: Searches,
     /// The rows that the branch's statements may have changed.
     changes: Changes,
     /// A statement has written, or may have done so.
@@ -142,7 +143,7 @@ impl<DB: Concurrent> XaConnection<DB> {
             state: State::Idle,
             branch,
             kind,
-            stale_reads: StaleReads::default(),
+            searches: Searches::default(),
             changes: Changes::default(),
             has_written: false,
             retryable: false,
@@ -197,12 +198,9 @@ impl<DB: Concurrent> XaConnection<DB> {
             && (self.has_written || DB::has_written(&mut self.pooled).await?)
             && let Some(branch) = self.branch.take()
         {
-            let locks = RowLocks::default();
-            let prepare = DB::prepare_xa(&self.at, &mut self.pooled, xid, &branch, locks);
-            prepare.await?;
-            self.writes.note_registered();
             let changes = std::mem::take(&mut self.changes);
-            self.at.report_xa_branch(xid, changes).await;
+            DB::prepare_xa(&self.at, &mut self.pooled, xid, &branch, changes).await?;
+            self.writes.note_registered();
             return Ok(());
         }
         let commit = DB::commit_unwritten(&mut self.pooled);
@@ -242,6 +240,25 @@ impl<DB: Concurrent> XaConnection<DB> {
     }
 
     /// Runs one SQL text. If the future is dropped midway, the transaction can only be rolled back.
+    /// Precedes a statement, and notes the rows that it may change.
+    async fn search(&mut self, statement: &Statement<DB>) -> Result<(), sqlx::Error> {
+        let (changed, suspect) = self.searches.wait((&self.at, self.kind), statement).await?;
+        let mut check = Ok(());
+        if let Some(suspect) = suspect.filter(|_| self.state == State::Open) {
+            self.state = State::Busy;
+            self.resume().await?;
+            let asked = self
+                .searches
+                .check((&self.at, &mut self.pooled), suspect)
+                .await;
+            check = asked.map_err(|error| self.fail_with(error))?;
+            self.state = State::Open;
+        }
+        self.searches.admit(check, self.kind, !changed.is_empty())?;
+        self.changes.extend(changed);
+        Ok(())
+    }
+
     pub(crate) async fn start(
         &mut self,
         statement: Statement<DB>,
@@ -257,13 +274,8 @@ impl<DB: Concurrent> XaConnection<DB> {
             self.writes.begin_work()?;
         }
         if matches!(self.state, State::Idle | State::Open) && savepoint.is_none() {
-            let searched = Box::pin(
-                self.at
-                    .search_in_xa(&statement, (self.kind, &mut self.stale_reads)),
-            )
-            .await;
-            let changed = searched.inspect_err(|error| self.retryable = error.is_retryable())?;
-            self.changes.extend(changed);
+            let searched = Box::pin(self.search(&statement)).await;
+            searched.inspect_err(|error| self.retryable = is_retryable(error))?;
         }
         self.pooled.note_interruption(&self.state);
         let recovers = matches!(self.state, State::Busy | State::Broken(_));

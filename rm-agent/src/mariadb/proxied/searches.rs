@@ -60,6 +60,7 @@ impl Loan {
             sql: Some(work.sql),
             is_prepared: work.parameters.is_some(),
             role: None,
+            follows_cascades: false,
         };
         self.pool.search_plan(text).await
     }

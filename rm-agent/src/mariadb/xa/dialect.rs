@@ -1,6 +1,6 @@
 //! The implementation of `Concurrent`, which provides XA, for MariaDB and MySQL.
 
-use accede_proto::Xid;
+use accede_proto::{Xid, rows::Changes};
 use futures_util::future::BoxFuture;
 use sqlx::MySql;
 
@@ -78,9 +78,10 @@ impl Concurrent for MySql {
         pooled: &'c mut PooledConnection,
         xid: Xid,
         branch: &'c Branch,
-        locks: RowLocks,
+        changes: Changes,
     ) -> BoxFuture<'c, Result<(), Error>> {
-        Box::pin(prepare(pool, pooled, xid, branch, locks))
+        let rows = (RowLocks::default(), changes);
+        Box::pin(prepare(pool, pooled, xid, branch, rows))
     }
 
     fn end_local<'c>(

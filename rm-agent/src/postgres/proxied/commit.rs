@@ -75,11 +75,7 @@ impl<'a> Local<'a> {
     ) -> Result<(), Error> {
         if let (Mode::Xa, Some(xid)) = (self.proxied.mode, self.branch.xid) {
             let prepared = self.prepare(connection, xid).await;
-            let pool = &self.proxied.pool;
-            prepared.map_err(|error| xa::explain(error, pool.resource()))?;
-            pool.report_xa_branch(xid, std::mem::take(&mut self.open.hidden))
-                .await;
-            return Ok(());
+            return prepared.map_err(|error| xa::explain(error, self.proxied.pool.resource()));
         }
         if let Some(xid) = self.branch.xid
             && let Some(forecast) = connection
@@ -387,9 +383,12 @@ impl<'a> Local<'a> {
             Ok((requests, outcome))
         };
         let (requests, mut outcome) = unless_canceled(&mut self.canceled, register).await?;
+        let reported = (proxied.pool).report_xa_branch(xid, std::mem::take(&mut self.open.hidden));
         outcome.sent = true;
         let answer = connection.ask(&requests).await;
-        conclude(connection, xid, answer, outcome).await
+        conclude(connection, xid, answer, outcome).await?;
+        reported.await;
+        Ok(())
     }
 }
 

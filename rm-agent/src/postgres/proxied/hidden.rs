@@ -41,6 +41,7 @@ impl Proxied {
             sql: sql.as_deref(),
             is_prepared: bound.is_some(),
             role: Some(role),
+            follows_cascades: true,
         };
         let plan = self.pool.search_plan(text).await;
         plan.footprint(&values(bound))

@@ -1,6 +1,10 @@
 //! Makes a client's statements [wait for the undecided rows that they search](crate::engine::searches).
 
-use std::{collections::BTreeSet, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeSet,
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 use bytes::Bytes;
 use sqlx::Postgres;
@@ -82,12 +86,18 @@ impl Sent<'_> {
             sql: self.sql,
             is_prepared: self.values.is_some(),
             role: Some(role),
+            follows_cascades: true,
         })
     }
 }
 
 impl Inquiries {
-    fn view(&mut self) -> &mut View {
+    /// When the open transaction has taken its snapshot, if it keeps that.
+    pub(super) fn kept_snapshot(&mut self) -> Option<Instant> {
+        self.view().opened().filter(|_| self.keeps_snapshot)
+    }
+
+    pub(super) fn view(&mut self) -> &mut View {
         if std::mem::take(&mut self.has_ended) {
             self.view = View::default();
         }

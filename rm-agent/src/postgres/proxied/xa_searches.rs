@@ -1,6 +1,6 @@
 //! Makes a client's statements in XA mode wait for the rows that prepared branches hide.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Instant};
 
 use accede_proto::{rows::Footprint, v1::RowSet};
 use sqlx::Postgres;
@@ -16,6 +16,8 @@ use crate::{
 pub(super) struct XaSearch {
     searcher: Searcher,
     rows: Rows,
+    /// When its transaction has taken the snapshot that it keeps.
+    snapshot: Option<Instant>,
 }
 
 enum Rows {
@@ -56,11 +58,14 @@ impl Tracker {
             return Start::Now;
         };
         let values = values(sent.values.map(|values| (sent.types, values)));
+        let snapshot = inquiries.kept_snapshot();
         let rows = match pool
             .known_search_plan(text)
             .map(|plan| plan.footprint(&values))
         {
-            Some(footprint) if !pool.may_wait_in_xa(&footprint, &searcher) => {
+            Some(footprint)
+                if snapshot.is_none() && !pool.may_wait_in_xa(&footprint, &searcher) =>
+            {
                 inquiries.stale_reads.note(&footprint, &searcher);
                 drop(inquiries);
                 self.note_changes(&searcher, footprint);
@@ -69,7 +74,11 @@ impl Tracker {
             Some(footprint) => Rows::Known(footprint),
             None => Rows::Unplanned(text.sql.map(str::to_owned), text.is_prepared, values),
         };
-        inquiries.xa_search = Some(XaSearch { searcher, rows });
+        inquiries.xa_search = Some(XaSearch {
+            searcher,
+            rows,
+            snapshot,
+        });
         Start::AfterWait
     }
 
@@ -78,7 +87,12 @@ impl Tracker {
             let mut inquiries = self.inquiries.lock();
             (inquiries.xa_search.take(), Arc::clone(&inquiries.role))
         };
-        let Some(XaSearch { searcher, rows }) = search else {
+        let Some(XaSearch {
+            searcher,
+            rows,
+            snapshot,
+        }) = search
+        else {
             return Ok(());
         };
         let footprint = match rows {
@@ -91,6 +105,7 @@ impl Tracker {
                         sql,
                         is_prepared,
                         role,
+                        follows_cascades: true,
                     })
                     .await;
                 plan.footprint(&values)
@@ -105,10 +120,19 @@ impl Tracker {
             self.inquiries.lock().stale_reads = StaleReads::default();
             return Err(refused.into());
         }
-        proxied
-            .pool
-            .before_xa_statement(&footprint, &searcher)
+        let pool = &proxied.pool;
+        let may_be_outdated = pool
+            .before_xa_statement(&footprint, &searcher, snapshot)
             .await?;
+        let check = match snapshot.filter(|_| may_be_outdated) {
+            Some(at) => {
+                pool.check_snapshot(&Vec::from_iter(footprint.sought().cloned()), at)
+                    .await
+            }
+            None => Ok(()),
+        };
+        let writes = !footprint.changed.is_empty();
+        (self.inquiries.lock().view()).admit(check, searcher.kind, writes)?;
         self.note_changes(&searcher, footprint);
         Ok(())
     }

@@ -50,10 +50,6 @@ FROM tables JOIN pg_catalog.pg_constraint f ON f.conrelid = tables.oid AND f.con
 JOIN pg_catalog.pg_index ON indexrelid = f.conindid AND indisprimary
 JOIN pg_catalog.pg_attribute ON attrelid = f.conrelid AND ARRAY[attnum] = f.conkey
 JOIN pg_catalog.pg_class parent ON parent.oid = f.confrelid
-UNION SELECT 'delete',
-  pg_catalog.format(CASE f.confdeltype WHEN 'c' THEN 'DELETE FROM %I' ELSE 'UPDATE %I SET' END, child.relname), NULL, NULL
-FROM tables JOIN pg_catalog.pg_constraint f ON f.confrelid = tables.oid AND f.confdeltype IN ('c', 'n', 'd')
-JOIN pg_catalog.pg_class child ON child.oid = f.conrelid
 UNION SELECT 'policies', pg_catalog.row_security_active(root)::text, NULL, NULL FROM tables WHERE relrowsecurity
 UNION SELECT 'reads', pg_catalog.format('TABLE %I.%I', n.nspname, c.relname), NULL, NULL
 FROM used JOIN pg_catalog.pg_class c ON class = 'pg_catalog.pg_class'::regclass AND c.oid = id AND id <> owner

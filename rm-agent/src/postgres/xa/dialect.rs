@@ -1,6 +1,6 @@
 //! Implements the agent's database-specific XA operations for PostgreSQL.
 
-use accede_proto::Xid;
+use accede_proto::{Xid, rows::Changes};
 use futures_util::future::BoxFuture;
 use sqlx::{AssertSqlSafe, Postgres, Row as _};
 
@@ -63,9 +63,10 @@ impl Concurrent for Postgres {
         pooled: &'c mut PooledConnection,
         xid: Xid,
         branch: &'c Branch,
-        locks: RowLocks,
+        changes: Changes,
     ) -> BoxFuture<'c, Result<(), Error>> {
-        Box::pin(prepare(pool, pooled, xid, branch, locks))
+        let rows = (RowLocks::default(), changes);
+        Box::pin(prepare(pool, pooled, xid, branch, rows))
     }
 
     fn end_local<'c>(
@@ -115,14 +116,15 @@ async fn begin(connection: &mut XaConnection) -> Result<(), sqlx::Error> {
     let timeout = branch.lock_wait().max(limits::MIN_LOCK_TIMEOUT).as_millis();
     let begin = at.begin_sql();
     let send = pooled.first(at.sqlx_pool(), |connection, session| {
-        let message = match session.xa {
-            XaSession::Known { .. } => format!("{begin}; SET LOCAL lock_timeout = {timeout}"),
+        // A query in the branch would fix its isolation level and its snapshot.
+        let question = match session.xa {
+            XaSession::Known { .. } => String::new(),
             XaSession::Unknown => format!(
-                "{begin}; SELECT pg_backend_pid(), EXISTS (SELECT FROM \
-                 pg_prepared_statements WHERE name = '{FENCE_STATEMENT}'), \
-                 set_config('lock_timeout', '{timeout}', true)"
+                "BEGIN; SELECT pg_backend_pid(), EXISTS (SELECT FROM \
+                 pg_prepared_statements WHERE name = '{FENCE_STATEMENT}'); COMMIT; "
             ),
         };
+        let message = format!("{question}{begin}; SET LOCAL lock_timeout = {timeout}");
         Box::pin(sqlx::raw_sql(AssertSqlSafe(message)).fetch_all(connection))
     });
     let answer = send.await?;

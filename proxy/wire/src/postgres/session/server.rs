@@ -177,8 +177,10 @@ impl<R: Rules> Session<R> {
                 if let Some(backend) = self.transaction.backend {
                     self.rules.note(Event::Backend(backend));
                 }
-                if let Ok([_, snapshot, isolation]) = <[String; 3]>::try_from(columns) {
-                    self.rules.note(Event::Isolation(&isolation));
+                if let [_, .., isolation] = &columns[..] {
+                    self.rules.note(Event::Isolation(isolation));
+                }
+                if let Ok([_, snapshot, _]) = <[String; 3]>::try_from(columns) {
                     self.note_snapshot(snapshot);
                 }
             }

@@ -59,6 +59,30 @@ impl Text<'_> {
             .collect()
     }
 
+    /// See [`Mentions::updated`].
+    pub(super) fn updated_columns(&self) -> BTreeSet<String> {
+        let mut columns = BTreeSet::new();
+        // The depths of the SET clauses that may still be open, and whether a column's name is due.
+        let (mut open, mut is_left) = (Vec::new(), false);
+        for (index, token) in self.tokens.iter().enumerate() {
+            let ends = self.is_symbol(index, ';') || self.is(index, &["where"]);
+            open.retain(|&depth| depth < token.depth || depth == token.depth && !ends);
+            let is_upsert = self.is(index, &["update"]) && self.is(index.wrapping_sub(1), &["key"]);
+            if self.is(index, &["set"]) || is_upsert {
+                open.pop_if(|depth| *depth == token.depth);
+                open.push(token.depth);
+                is_left = true;
+            } else if open.last() == Some(&token.depth) && token.is_symbol(',') {
+                is_left = true;
+            } else if open.is_empty() || token.is_symbol('=') {
+                is_left = false;
+            } else if is_left {
+                columns.extend(self.name(index).map(|name| name.to_lowercase()));
+            }
+        }
+        columns
+    }
+
     /// See [`Mentions::assigned`].
     pub(super) fn assigned_to_new(&self) -> BTreeSet<String> {
         let (mut assigned, mut is_after_into) = (BTreeSet::new(), false);

@@ -203,9 +203,12 @@ impl Text<'_> {
     /// The number of the parameter at `index`, starting at 1.
     fn parameter(&self, index: usize, parameters: &[usize]) -> Option<usize> {
         let position = parameters.binary_search(&index).ok()?;
+        let number = |index: usize| self.sql[self.tokens[index].span.clone()][1..].parse().ok();
+        let is_bare = |index: usize| self.tokens[index].span.len() == 1;
         match self.syntax {
-            Syntax::Postgres => self.sql[self.tokens[index].span.clone()][1..].parse().ok(),
             Syntax::MySql => Some(position + 1),
+            Syntax::Sqlite if is_bare(index) => Some(position + 1),
+            Syntax::Postgres | Syntax::Sqlite => number(index),
         }
     }
 

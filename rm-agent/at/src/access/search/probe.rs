@@ -31,7 +31,7 @@ pub struct Relation {
 pub struct Column {
     pub name: String,
     pub sort: Sort,
-    /// On MariaDB and MySQL, the [signature](crate::mysql::types::signature) of its type.
+    /// On MariaDB and MySQL, the [signature](crate::mysql::types::signature) of its type. On SQLite, its affinity.
     pub signature: String,
 }
 
@@ -57,6 +57,7 @@ impl Relation {
         self.columns.iter().position(|column| match syntax {
             Syntax::Postgres => column.name == name,
             Syntax::MySql => crate::table::is_same_column(&column.name, name),
+            Syntax::Sqlite => column.name.eq_ignore_ascii_case(name),
         })
     }
 }

@@ -207,7 +207,7 @@ impl Text<'_> {
                 .iter_mut()
                 .for_each(|source| source.table = None);
         }
-        let has_one_target = self.syntax == Syntax::Postgres || query.sources.len() == 1;
+        let has_one_target = self.syntax != Syntax::MySql || query.sources.len() == 1;
         if let Some(first) = query
             .sources
             .first_mut()

@@ -25,11 +25,8 @@ impl<DB: Dialect> Inquiry<DB> {
     }
 
     /// Leaves these writers to the owner's next write.
-    pub(super) fn doubt(&self, view: &View, writers: Candidates) -> Verdict {
-        let query = (
-            self.searcher.reader.owner,
-            self.comparison(view, &writers).identity(&self.plan),
-        );
+    pub(super) fn doubt(&self, writers: Candidates) -> Verdict {
+        let query = (self.searcher.reader.owner, self.values.identity(&self.plan));
         self.pool
             .searches()
             .doubts
@@ -43,13 +40,24 @@ impl<DB: Dialect> Inquiry<DB> {
         let writers = writers_of(&doubts.of(owner));
         let comparison = self.comparison(view, &writers);
         doubts.note_query(
-            (owner, comparison.identity(&self.plan)),
+            (owner, self.values.identity(&self.plan)),
             &comparison.named_rows(&self.plan),
         );
     }
 
+    /// Precedes a statement.
+    ///
+    /// # Errors
+    /// If it is an ordinary write that may build on an undone value.
+    pub(crate) async fn before_write(&mut self, view: &View) -> Result<(), Error> {
+        if self.plan.writes() && !self.plan.is_query() && self.has_doubts() {
+            Box::pin(self.settle_doubts(view)).await?;
+        }
+        Ok(())
+    }
+
     /// Waits for the writers whose rows the owner has read, as far as this write may build on those.
-    pub(super) async fn settle_doubts(&mut self, view: &View) -> Result<(), Error> {
+    async fn settle_doubts(&mut self, view: &View) -> Result<(), Error> {
         let (pool, owner) = (self.pool.clone(), self.searcher.reader.owner);
         let (doubts, limit) = (&pool.searches().doubts, self.searcher.wait_limit);
         let read = doubts.of(owner);

@@ -94,7 +94,7 @@ fn without_comments(mut sql: &str) -> String {
 fn has_body<DB: Dialect>(sql: &str) -> bool {
     begins_with(sql, &["ALTER", "BEGIN", "CREATE"])
         && match DB::SYNTAX {
-            Some(Syntax::Postgres) => has_word(sql, &["atomic", "rule"]),
+            Syntax::Postgres => has_word(sql, &["atomic", "rule"]),
             _ => mentions(
                 sql,
                 &["ATOMIC", "EVENT", "FUNCTION", "PROCEDURE", "TRIGGER"],
@@ -126,7 +126,7 @@ pub(crate) enum Text<DB: Dialect> {
 impl<DB: Dialect> Text<DB> {
     pub(crate) fn of(statement: &Statement<DB>) -> Self {
         let split = match DB::SYNTAX {
-            Some(Syntax::MySql) => DB::split,
+            Syntax::MySql => DB::split,
             _ => postgres::analysis::split,
         };
         let has_no_body =
@@ -135,7 +135,7 @@ impl<DB: Dialect> Text<DB> {
         let Some(pieces) = statement.split(split).filter(has_no_body) else {
             let rest = sql.split_once(';').map_or("", |(_, rest)| rest);
             // A function's body on PostgreSQL is a string, so that text may be one statement.
-            let is_one = DB::SYNTAX == Some(Syntax::Postgres) && split(sql).is_none();
+            let is_one = DB::SYNTAX == Syntax::Postgres && split(sql).is_none();
             return Self::Whole(match Verb::of::<DB>(sql) {
                 Verb::Rows => Verb::Rows,
                 _ if !is_one && mentions(rest, ROWS) => Verb::Script,
@@ -146,7 +146,7 @@ impl<DB: Dialect> Text<DB> {
             let verb = Verb::of::<DB>(piece.sql.as_str());
             matches!(verb, Verb::Begin(_) | Verb::Commit | Verb::Rollback)
         };
-        let is_atomic = DB::SYNTAX == Some(Syntax::Postgres) && !pieces.iter().any(controls);
+        let is_atomic = DB::SYNTAX == Syntax::Postgres && !pieces.iter().any(controls);
         Self::Pieces { pieces, is_atomic }
     }
 

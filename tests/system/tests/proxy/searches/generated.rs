@@ -120,9 +120,8 @@ async fn client(shop: &Shop, lock: &Mutex<u32>, seed: u64, number: i64) -> Resul
         drop(turn);
         // This is the time that the request's other services take.
         sleep(Duration::from_millis(random.random_range(0..30))).await;
-        // At REPEATABLE READ, a second statement may meet a row that was undone after the first.
-        let keeps_snapshot =
-            request.style.is_one_transaction && shop.database.url.starts_with("mysql");
+        // A second statement may meet a row whose writer has ended after the first.
+        let keeps_snapshot = shop.server.keeps_snapshot(request.style);
         ensure!(
             was_slow
                 || results
@@ -135,7 +134,10 @@ async fn client(shop: &Shop, lock: &Mutex<u32>, seed: u64, number: i64) -> Resul
             Some(results) if shop.commit(xid).await? == Status::Committed => {
                 committed.push((place, request, results))
             }
-            Some(_) => ensure!(was_slow, "seed {seed}: {request:?} could not commit"),
+            Some(_) => ensure!(
+                was_slow || keeps_snapshot,
+                "seed {seed}: {request:?} could not commit"
+            ),
             None => shop.roll_back(xid).await?,
         }
     }

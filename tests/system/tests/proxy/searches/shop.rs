@@ -7,7 +7,7 @@ use accede_link::{
     propagate::IncomingXidLayer,
 };
 use accede_proto::Xid;
-use accede_rm_agent::{AtPool, RmAgent, XaPool, mariadb::AtPool as MariaDbPool, schema};
+use accede_rm_agent::{AtPool, RmAgent, XaPool, mariadb::AtPool as MariaDbPool, schema, sqlite};
 use accede_test_servers::{mariadb, node::query, postgres};
 use anyhow::{Context as _, Result};
 use axum::{
@@ -15,7 +15,8 @@ use axum::{
     http::{Request, Response},
 };
 use futures_util::TryStreamExt as _;
-use sqlx::{AssertSqlSafe, Either, Executor as _, MySqlPool, PgPool, Row as _};
+use sqlx::{AssertSqlSafe, Either, Executor as _, MySqlPool, PgPool, Row as _, SqlitePool};
+use tempfile::TempDir;
 use tower::{Layer as _, Service as _};
 
 use crate::fixture::{Processes, Proxy, port_and_database};
@@ -32,11 +33,13 @@ pub(super) fn step(sql: &str, values: &[i64]) -> Step {
 pub(super) enum Route {
     Postgres(AtPool),
     MariaDb(MariaDbPool),
+    Sqlite(sqlite::AtPool),
     PostgresXa(XaPool),
     MariaDbXa(accede_rm_agent::mariadb::XaPool),
     /// A proxy, or without an XID also the server itself.
     PostgresWire(PgPool),
     MariaDbWire(MySqlPool),
+    SqliteFile(SqlitePool),
 }
 
 /// How the steps of a request are sent.
@@ -146,6 +149,8 @@ impl Route {
     fn wire(url: &str) -> Result<Self> {
         Ok(if url.starts_with("postgres") {
             Self::PostgresWire(PgPool::connect_lazy(url)?)
+        } else if url.starts_with("sqlite") {
+            Self::SqliteFile(SqlitePool::connect_lazy(url)?)
         } else {
             Self::MariaDbWire(MySqlPool::connect_lazy(url)?)
         })
@@ -200,6 +205,8 @@ impl Route {
         match self {
             Self::Postgres(pool) => in_library!(pool, program, style, true),
             Self::MariaDb(pool) => in_library!(pool, program, style, false),
+            Self::Sqlite(pool) => in_library!(pool, program, style, false),
+            Self::SqliteFile(pool) => in_library!(pool, program, style, false),
             Self::PostgresXa(pool) => in_transaction!(pool, program, style, true),
             Self::MariaDbXa(pool) => in_transaction!(pool, program, style, false),
             Self::PostgresWire(pool) => on_wire!(pool, settings, program, style, true),
@@ -224,24 +231,46 @@ pub(super) enum Server {
     Xa,
     /// MariaDB with XA, which only the library has.
     MariaDbXa,
+    /// A file that two agents of the library share.
+    Sqlite,
+}
+
+impl Server {
+    /// Whether a request's later statements cannot see what has happened since its first.
+    pub(super) fn keeps_snapshot(self, style: Style) -> bool {
+        match self {
+            Self::MariaDb | Self::Sqlite => style.is_one_transaction,
+            // Its requests are always one local transaction.
+            Self::MariaDbXa => true,
+            Self::Postgres | Self::Held | Self::Xa => false,
+        }
+    }
 }
 
 /// A database without Accede.
 pub(super) struct Database {
     pub(super) url: String,
     direct: Route,
+    _folder: TempDir,
 }
 
 impl Database {
     pub(super) async fn new(server: Server, tables: &str) -> Result<Self> {
+        let folder = TempDir::new()?;
         let url = match server {
             Server::Postgres | Server::Held | Server::Xa => postgres::database().await,
             Server::MariaDb | Server::MariaDbXa => mariadb::database().await,
+            Server::Sqlite => format!("sqlite://{}/shop.db?mode=rwc", folder.path().display()),
         };
-        query(&url, tables).await?;
+        let direct = Route::wire(&url)?;
+        match &direct {
+            Route::SqliteFile(pool) => drop(pool.execute(AssertSqlSafe(tables)).await?),
+            _ => drop(query(&url, tables).await?),
+        }
         Ok(Self {
-            direct: Route::wire(&url)?,
             url,
+            direct,
+            _folder: folder,
         })
     }
 
@@ -251,11 +280,12 @@ impl Database {
 }
 
 pub(super) struct Shop {
+    pub(super) server: Server,
     pub(super) processes: Processes,
     pub(super) database: Database,
     /// Through the library or else another proxy, and through the proxy.
     pub(super) routes: [Route; 2],
-    _agents: (Option<RmAgent>, Vec<Proxy>),
+    _agents: (Vec<RmAgent>, Vec<Proxy>),
 }
 
 impl std::ops::Deref for Shop {
@@ -272,59 +302,65 @@ impl Shop {
             Processes::start().await?,
             Database::new(server, tables).await?,
         );
-        let (url, name) = (&database.url, port_and_database(&database.url)?.1);
-        schema::create(url).await?;
-        let agent = RmAgent::builder("library").coordinator(processes.coordinator_url.clone());
-        let (host, _) = url.rsplit_once(':').context("no port")?;
-        let mut proxies = Vec::new();
-        let mut through_proxy = async |flags| {
+        schema::create(&database.url).await?;
+        if let Server::Postgres = server {
+            schema::capture(&database.url, &[]).await?;
+        }
+        let (mut agents, mut proxies) = (Vec::new(), Vec::new());
+        let mut library = async || {
+            let (agent, route) = start_library(server, &processes, &database.url).await?;
+            agents.push(agent);
+            anyhow::Ok(route)
+        };
+        let mut proxy = async |flags: &[&str]| {
+            let (url, name) = (&database.url, port_and_database(&database.url)?.1);
+            let (host, _) = url.rsplit_once(':').context("no port")?;
             let proxy = proxies.push_mut(processes.proxy_to(url, flags).await?);
             Route::wire(&format!("{host}:{}/{name}", proxy.port))
         };
-        let flags: &[&str] = match server {
-            Server::Held => &["--mode", "held"],
-            Server::Xa => &["--mode", "xa"],
-            Server::Postgres | Server::MariaDb | Server::MariaDbXa => &[],
-        };
-        let (first, agent) = match server {
-            Server::Held => (through_proxy(flags).await?, None),
-            Server::Xa => {
-                let agent = agent
-                    .postgres_pool(&name, AtPool::builder(url))
-                    .start()
-                    .await?;
-                (
-                    Route::PostgresXa(agent.postgres_pool(&name)?.xa()),
-                    Some(agent),
-                )
-            }
-            Server::Postgres => {
-                schema::capture(url, &[]).await?;
-                let agent = agent
-                    .postgres_pool(&name, AtPool::builder(url))
-                    .start()
-                    .await?;
-                (Route::Postgres(agent.postgres_pool(&name)?), Some(agent))
-            }
-            Server::MariaDb | Server::MariaDbXa => {
-                let agent = agent
-                    .mariadb_pool(&name, MariaDbPool::builder(url))
-                    .start()
-                    .await?;
-                (Route::MariaDb(agent.mariadb_pool(&name)?), Some(agent))
-            }
-        };
-        let routes = match (server, first) {
-            (Server::MariaDbXa, Route::MariaDb(pool)) => {
-                [pool.xa(), pool.xa()].map(Route::MariaDbXa)
-            }
-            (_, first) => [first, through_proxy(flags).await?],
+        let routes = match server {
+            Server::Postgres | Server::MariaDb => [library().await?, proxy(&[]).await?],
+            Server::Held => [
+                proxy(&["--mode", "held"]).await?,
+                proxy(&["--mode", "held"]).await?,
+            ],
+            Server::Xa => [library().await?, proxy(&["--mode", "xa"]).await?],
+            Server::MariaDbXa | Server::Sqlite => [library().await?, library().await?],
         };
         Ok(Self {
+            server,
             processes,
             database,
             routes,
-            _agents: (agent, proxies),
+            _agents: (agents, proxies),
         })
     }
+}
+
+async fn start_library(
+    server: Server,
+    processes: &Processes,
+    url: &str,
+) -> Result<(RmAgent, Route)> {
+    let agent = RmAgent::builder("library").coordinator(processes.coordinator_url.clone());
+    let name = &match server {
+        Server::Sqlite => "shop".to_owned(),
+        _ => port_and_database(url)?.1,
+    };
+    let agent = match server {
+        Server::Postgres | Server::Held | Server::Xa => {
+            agent.postgres_pool(name, AtPool::builder(url))
+        }
+        Server::MariaDb | Server::MariaDbXa => agent.mariadb_pool(name, MariaDbPool::builder(url)),
+        Server::Sqlite => agent.sqlite(name, url),
+    };
+    let agent = agent.start().await?;
+    let route = match server {
+        Server::Postgres | Server::Held => Route::Postgres(agent.postgres_pool(name)?),
+        Server::Xa => Route::PostgresXa(agent.postgres_pool(name)?.xa()),
+        Server::MariaDb => Route::MariaDb(agent.mariadb_pool(name)?),
+        Server::MariaDbXa => Route::MariaDbXa(agent.mariadb_pool(name)?.xa()),
+        Server::Sqlite => Route::Sqlite(agent.sqlite_pool(name)?),
+    };
+    Ok((agent, route))
 }
