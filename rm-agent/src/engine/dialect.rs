@@ -4,7 +4,7 @@
 use std::{sync::Arc, time::Instant};
 
 use accede_connect::Login;
-use accede_proto::{Xid, rows::Changes};
+use accede_proto::Xid;
 use futures_util::{future::BoxFuture, stream::BoxStream};
 use sqlx::{Connection, Database, Either, IntoArguments, SqlStr};
 use sqlx_core::describe::Describe;
@@ -613,7 +613,7 @@ pub(crate) trait Concurrent: Dialect {
         pooled: &'c mut PooledConnection<Self>,
         xid: Xid,
         branch: &'c Branch<Self>,
-        changes: Changes,
+        locks: RowLocks,
     ) -> BoxFuture<'c, Result<(), Error>>;
 
     /// Ends a branch that was kept open. Whatever the outcome, its connection is then released or

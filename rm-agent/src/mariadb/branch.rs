@@ -2,7 +2,7 @@
 
 use std::{fmt::Write as _, time::Duration};
 
-use accede_proto::{Xid, rows::Changes};
+use accede_proto::Xid;
 use futures_util::TryStreamExt as _;
 use sqlx::{Executor as _, MySqlConnection, Row as _};
 use tokio::time::timeout;
@@ -139,8 +139,7 @@ impl AtConnection {
             self.pooled.clean();
             return Ok(());
         }
-        let rows = (row_locks, Changes::default());
-        xa::prepare(&self.pool, &mut self.pooled, xid, branch, rows).await?;
+        xa::prepare(&self.pool, &mut self.pooled, xid, branch, row_locks).await?;
         Ok(())
     }
 }

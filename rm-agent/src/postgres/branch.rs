@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use accede_proto::{Xid, rows::Changes};
+use accede_proto::Xid;
 
 use super::{
     AtConnection, Branch,
@@ -221,8 +221,7 @@ impl AtConnection {
             let restore_sql = sqlx::raw_sql(sqlx::AssertSqlSafe(restore_sql));
             restore_sql.execute(self.pooled.get()).await?;
         }
-        let rows = (row_locks, Changes::default());
-        xa::prepare(&self.pool, &mut self.pooled, xid, branch, rows).await?;
+        xa::prepare(&self.pool, &mut self.pooled, xid, branch, row_locks).await?;
         Ok(())
     }
 }

@@ -3,7 +3,7 @@
 use parking_lot::Mutex;
 use sqlx::{
     Sqlite,
-    sqlite::{SqliteConnectOptions, SqliteSynchronous},
+    sqlite::{SqliteAutoVacuum, SqliteConnectOptions, SqliteSynchronous},
 };
 
 use super::{phase_two::references::SETTINGS, pool::SqlitePoolState, write_queue::WriteQueue};
@@ -33,10 +33,12 @@ pub(super) fn connect(
             Box::pin(async move { sqlx::raw_sql(SETTINGS).execute(connection).await.map(drop) })
         })
         .connect_lazy_with(own(&options));
+    // Any other value would need the write lock, which the searcher may have. This one changes no existing file.
+    let for_lookups = own(&options).auto_vacuum(SqliteAutoVacuum::None);
     let own_part = SqlitePoolState {
         branches: settings.application(own(&options)),
         reads: settings.idle(options.clone()),
-        lookups: settings.finishing().connect_lazy_with(own(&options)),
+        lookups: settings.finishing().connect_lazy_with(for_lookups),
         allowed: std::mem::take(&mut settings.allowed),
         catalog: Mutex::default(),
         write_queue: WriteQueue::new(),

@@ -5,7 +5,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use sqlx::{Executor as _, Sqlite, sqlite::SqliteRow};
 
-use super::{AtPool, Statement};
+use super::{AtPool, Statement, catalog::SCHEMA};
 use crate::{
     at::{
         access::{Syntax, search::Column},
@@ -26,10 +26,20 @@ impl SearchSql<Sqlite> for Sql {
             query.replace("$name", &Datum::Text(name.as_bytes()).literal())
         };
         match name {
+            // Branches write to no other database.
+            Name::Relation(table)
+                if (table.schema.iter()).any(|it| !it.eq_ignore_ascii_case(SCHEMA)) =>
+            {
+                "SELECT NULL WHERE FALSE".to_owned()
+            }
             Name::Relation(table) => about(include_str!("searches/relation.sql"), &table.name),
             Name::Cascades(table) => about(include_str!("searches/cascades.sql"), table),
-            // SQLite stores no routines.
-            Name::Routine(_) => "SELECT NULL WHERE FALSE".to_owned(),
+            // SQLite stores no routines, but a virtual table can be called.
+            Name::Routine(name) => about(
+                "SELECT 'reads', NULL, NULL, NULL FROM main.sqlite_schema \
+                 WHERE type = 'table' AND rootpage = 0 AND name = $name COLLATE NOCASE",
+                name,
+            ),
         }
     }
 

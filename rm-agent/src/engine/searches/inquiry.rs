@@ -329,10 +329,7 @@ impl<DB: Dialect> Inquiry<DB> {
                 undone,
                 is_read_again: true,
             }),
-            (None, Fallback::Fail) => {
-                let what = format!("this statement's search matches rows of {}", matches.table);
-                Err(self.waiting.refusal(left.undecided[0], &what).into())
-            }
+            (None, Fallback::Fail) => Err(self.refusal(left.undecided[0], &matches)),
             (None, Fallback::Depend(xid)) if !left.is_searcher_decided => {
                 let request = self.request(view, &matches, false);
                 self.pool
@@ -342,6 +339,12 @@ impl<DB: Dialect> Inquiry<DB> {
             }
             (None, Fallback::Depend(_) | Fallback::GoOn) => Ok(Verdict::Undecided),
         }
+    }
+
+    /// The error of an ordinary write that has waited too long for this writer.
+    fn refusal(&mut self, writer: u64, matches: &Matches) -> Error {
+        let what = format!("this statement's search matches rows of {}", matches.table);
+        self.waiting.refusal(writer, &what).into()
     }
 
     fn comparison<'a>(&'a self, view: &'a View, candidates: &'a Candidates) -> Comparison<'a, DB> {

@@ -25,7 +25,7 @@ pub(crate) struct Text<'a> {
     pub(crate) is_prepared: bool,
     /// Present for a client of the proxy on PostgreSQL, whose locking reads nothing else checks.
     pub(crate) role: Option<&'a Arc<str>>,
-    /// MySQL scans its whole catalog for those, so AT does without them there.
+    /// MySQL scans its whole catalog for those. AT does without them there, because they fire no triggers.
     pub(crate) follows_cascades: bool,
 }
 
@@ -80,6 +80,11 @@ impl Plan {
 
     pub(super) fn scans(&self) -> &[Scan] {
         (self.scans).get_or_init(|| self.search.scans(|name| self.relations.get(name)))
+    }
+
+    /// False for a command such as `SET TRANSACTION`.
+    pub(crate) fn needs_snapshot(&self) -> bool {
+        self.search.reads_snapshot || self.search.takes_locks || !self.tables.is_empty()
     }
 
     pub(super) fn writes(&self) -> bool {

@@ -137,6 +137,10 @@ impl View {
         self.outdated.clone().filter(|_| writes).map_or(Ok(()), Err)
     }
 
+    pub(crate) fn is_outdated(&self) -> bool {
+        self.outdated.is_some()
+    }
+
     /// Whether the transaction keeps a snapshot that it has already taken.
     pub(super) fn is_fixed(&self) -> bool {
         self.fixed.is_some()

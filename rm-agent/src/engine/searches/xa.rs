@@ -18,12 +18,18 @@ use crate::{
     clock,
     error::Error,
     limits,
-    registrar::{RefusalCode, Refused},
+    registrar::{RefusalCode, Refused, quiet::Quiet},
 };
 
 fn wanted<'f>(footprint: &'f Footprint, searcher: &Searcher) -> impl Iterator<Item = &'f RowSet> {
     let waits = searcher.kind.xid().is_some() || searcher.reader.waits;
     footprint.sought().filter(move |_| waits)
+}
+
+fn unreachable() -> Refused {
+    let message =
+        "only the coordinator knows which undecided rows this statement would miss; retry it later";
+    Refused::new(RefusalCode::Unreachable, message)
 }
 
 /// The latest queries that have not waited, oldest first.
@@ -66,13 +72,20 @@ impl StaleReads {
 
 impl<DB: Dialect> AtPool<DB> {
     /// Whether a statement may have to wait, or to be [checked](Self::check_stale_reads).
-    pub(crate) fn may_wait_in_xa(&self, footprint: &Footprint, searcher: &Searcher) -> bool {
+    pub(crate) fn may_wait_in_xa(
+        &self,
+        footprint: &Footprint,
+        searcher: &Searcher,
+        snapshot: Option<Instant>,
+    ) -> bool {
         if searcher.kind.xid().is_none() && !searcher.reader.waits {
             return !footprint.overwritten.is_empty();
         }
         let tables = Vec::from_iter(wanted(footprint, searcher).map(|it| it.table.clone()));
         self.renew_quiet(&tables);
-        !tables.is_empty() && self.quiet(&tables).is_none_or(|it| it.until < clock::now())
+        let is_quiet =
+            |it: Quiet| clock::now() <= it.until && snapshot.is_none_or(|at| it.since <= at);
+        !tables.is_empty() && !self.quiet(&tables).is_some_and(is_quiet)
     }
 
     /// `snapshot` is the time of an earlier statement's snapshot that this one may see. Returns whether that must
@@ -106,11 +119,7 @@ impl<DB: Dialect> AtPool<DB> {
                 // Ordinary work must go on without the coordinator.
                 None if xid.is_none() => return Ok(false),
                 None if clock::now() < deadline => sleep(limits::BLOCKED_AGAIN).await,
-                None => {
-                    let message = "only the coordinator knows which undecided rows this statement \
-                                   would miss; retry it later";
-                    return Err(Refused::new(RefusalCode::Unreachable, message).into());
-                }
+                None => return Err(unreachable().into()),
             }
         };
         match hiders.list.iter().find(|it| Some(it.xid) == xid) {
@@ -141,7 +150,7 @@ impl<DB: Dialect> AtPool<DB> {
     /// # Errors
     /// If that lacks some of these rows, although their branch had been prepared.
     pub(crate) async fn check_snapshot(&self, rows: &[RowSet], at: Instant) -> Result<(), Refused> {
-        let mut hiders = self.hiders(rows, at).await.unwrap_or_default();
+        let mut hiders = self.hiders(rows, at).await.ok_or_else(unreachable)?;
         hiders.list.retain(|it| it.was_hidden && it.has_committed);
         let Some(writer) = hiders.list.first() else {
             return Ok(());
@@ -215,26 +224,21 @@ impl<DB: Dialect> AtPool<DB> {
         Err(waiting.refusal(request.writers[0], &what))
     }
 
-    /// Follows the registration of a branch. The report travels while that is prepared, and the local commit
-    /// must await it.
-    pub(crate) fn report_xa_branch(
-        &self,
-        xid: Xid,
-        changes: Changes,
-    ) -> impl Future<Output = ()> + use<DB> {
-        let (pool, rows, limit) = (self.clone(), changes.into_sets(), self.lock_wait());
-        // The commit of a prepared branch must not fail. The report goes on during a longer outage.
-        let report = (!rows.is_empty()).then(|| {
-            tokio::spawn(async move {
-                if let Err(error) = pool.report_hidden(xid, rows, limits::XA_REPORT_PATIENCE).await {
-                    tracing::warn!(%xid, %error, "could not report the rows of an XA branch, so searches may miss them");
-                }
-            })
-        });
-        async move {
-            if let Some(report) = report {
-                let _ = timeout(limit, report).await;
-            }
+    /// Follows the preparation of a branch. An earlier report would outlast a PREPARE that fails.
+    pub(crate) async fn report_xa_branch(&self, xid: Xid, changes: Changes) {
+        if changes.sets().is_empty() {
+            return;
         }
+        // The branch is prepared, so its commit must not fail. The report goes on during a longer outage.
+        let pool = self.clone();
+        let report = tokio::spawn(async move {
+            if let Err(error) = pool
+                .report_hidden(xid, changes.into_sets(), limits::XA_REPORT_PATIENCE)
+                .await
+            {
+                tracing::warn!(%xid, %error, "could not report the rows of an XA branch, so searches may miss them");
+            }
+        });
+        let _ = timeout(self.lock_wait(), report).await;
     }
 }

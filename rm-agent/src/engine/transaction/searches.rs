@@ -170,7 +170,8 @@ impl<DB: Dialect> AtConnection<DB> {
             self.state = State::Busy;
             self.pooled.roll_back().await?;
             self.state = State::Idle;
-            if !inquiry.outlast(obstacles).await {
+            let have_ended = inquiry.outlast(obstacles).await;
+            if !have_ended.map_err(|error| self.fail_with(error.into()))? {
                 return Ok(());
             }
         }

@@ -56,7 +56,9 @@ impl Searches {
         let may_be_outdated = pool
             .before_xa_statement(&footprint, &searcher, snapshot)
             .await?;
-        self.view.note(&plan, DB::SYNTAX);
+        if plan.needs_snapshot() {
+            self.view.note(&plan, DB::SYNTAX);
+        }
         let changed = std::mem::take(&mut footprint.changed);
         let taken = snapshot.filter(|_| may_be_outdated);
         Ok((changed, taken.map(|taken| Suspect { footprint, taken })))

@@ -27,6 +27,7 @@ use crate::{
         },
     },
     error::{Error, is_retryable},
+    registrar::RowLocks,
 };
 
 /// A local transaction on a connection of an [`XaPool`](super::pool::XaPool).
@@ -198,9 +199,12 @@ impl<DB: Concurrent> XaConnection<DB> {
             && (self.has_written || DB::has_written(&mut self.pooled).await?)
             && let Some(branch) = self.branch.take()
         {
-            let changes = std::mem::take(&mut self.changes);
-            DB::prepare_xa(&self.at, &mut self.pooled, xid, &branch, changes).await?;
+            let locks = RowLocks::default();
+            let prepare = DB::prepare_xa(&self.at, &mut self.pooled, xid, &branch, locks);
+            prepare.await?;
             self.writes.note_registered();
+            let changes = std::mem::take(&mut self.changes);
+            self.at.report_xa_branch(xid, changes).await;
             return Ok(());
         }
         let commit = DB::commit_unwritten(&mut self.pooled);
@@ -239,7 +243,6 @@ impl<DB: Concurrent> XaConnection<DB> {
         Ok(DB::normalize(branch, statement)?)
     }
 
-    /// Runs one SQL text. If the future is dropped midway, the transaction can only be rolled back.
     /// Precedes a statement, and notes the rows that it may change.
     async fn search(&mut self, statement: &Statement<DB>) -> Result<(), sqlx::Error> {
         let (changed, suspect) = self.searches.wait((&self.at, self.kind), statement).await?;
@@ -259,6 +262,7 @@ impl<DB: Concurrent> XaConnection<DB> {
         Ok(())
     }
 
+    /// Runs one SQL text. If the future is dropped midway, the transaction can only be rolled back.
     pub(crate) async fn start(
         &mut self,
         statement: Statement<DB>,

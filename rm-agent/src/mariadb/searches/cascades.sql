@@ -1,7 +1,6 @@
 -- What the foreign keys do that refer to a table. The placeholder stands for its name.
 SELECT kind,
-  CAST(CASE WHEN kind = 'delete' AND DELETE_RULE = 'CASCADE' THEN CONCAT('DELETE FROM `', child, '`')
-    ELSE CONCAT('UPDATE `', child, '` SET `', referring, '` = NULL') END AS BINARY),
+  CAST(IF(deletes, CONCAT('DELETE FROM `', child, '`'), CONCAT('UPDATE `', child, '` SET `', referring, '` = NULL')) AS BINARY),
   CAST(referred AS BINARY), NULL
 FROM (
   SELECT CONSTRAINT_NAME, REPLACE(TABLE_NAME, '`', '``') AS child, REPLACE(COLUMN_NAME, '`', '``') AS referring,
@@ -10,6 +9,11 @@ FROM (
 LEFT JOIN (
   SELECT CONSTRAINT_NAME, DELETE_RULE, UPDATE_RULE FROM information_schema.REFERENTIAL_CONSTRAINTS
   WHERE CONSTRAINT_SCHEMA = DATABASE() AND REFERENCED_TABLE_NAME = $name) rules USING (CONSTRAINT_NAME)
-CROSS JOIN (SELECT 'delete' AS kind UNION ALL SELECT 'cascade') kinds
+CROSS JOIN (
+  SELECT 'delete' AS kind, TRUE AS deletes UNION ALL SELECT 'delete', FALSE UNION ALL SELECT 'cascade', FALSE) actions
 -- MariaDB hides the rules from a user who has rights only for single tables.
-WHERE COALESCE(IF(kind = 'delete', DELETE_RULE, UPDATE_RULE), '') NOT IN ('RESTRICT', 'NO ACTION')
+WHERE COALESCE(
+  CASE WHEN kind = 'cascade' THEN UPDATE_RULE NOT IN ('RESTRICT', 'NO ACTION')
+    WHEN deletes THEN DELETE_RULE = 'CASCADE'
+    ELSE DELETE_RULE LIKE 'SET %' END,
+  TRUE)

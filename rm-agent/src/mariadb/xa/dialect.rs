@@ -1,6 +1,6 @@
 //! The implementation of `Concurrent`, which provides XA, for MariaDB and MySQL.
 
-use accede_proto::{Xid, rows::Changes};
+use accede_proto::Xid;
 use futures_util::future::BoxFuture;
 use sqlx::MySql;
 
@@ -78,10 +78,9 @@ impl Concurrent for MySql {
         pooled: &'c mut PooledConnection,
         xid: Xid,
         branch: &'c Branch,
-        changes: Changes,
+        locks: RowLocks,
     ) -> BoxFuture<'c, Result<(), Error>> {
-        let rows = (RowLocks::default(), changes);
-        Box::pin(prepare(pool, pooled, xid, branch, rows))
+        Box::pin(prepare(pool, pooled, xid, branch, locks))
     }
 
     fn end_local<'c>(

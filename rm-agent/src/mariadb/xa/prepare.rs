@@ -1,7 +1,7 @@
 //! Prepares an XA branch at the end of phase one, and builds the SQL that prepares it or commits it
 //! in one phase.
 
-use accede_proto::{Xid, rows::Changes};
+use accede_proto::Xid;
 use bytes::Bytes;
 use sqlx::MySql;
 
@@ -36,7 +36,7 @@ pub(in crate::mariadb) async fn prepare(
     pooled: &mut PooledConnection,
     xid: Xid,
     branch: &Branch,
-    (row_locks, changes): (RowLocks, Changes),
+    row_locks: RowLocks,
 ) -> Result<(), Error> {
     let Some(name) = pooled.session().xa.clone() else {
         return Err(Error::Broken {
@@ -52,7 +52,6 @@ pub(in crate::mariadb) async fn prepare(
             return Err(refused.into());
         }
     };
-    let reported = pool.report_xa_branch(xid, changes);
     let session = branch.session();
     if joined.stays_open() {
         let local = Local {
@@ -64,7 +63,6 @@ pub(in crate::mariadb) async fn prepare(
             give_up: joined.give_up,
         };
         joined.keep(pool, local);
-        reported.await;
         return Ok(());
     }
     let Joined {
@@ -83,9 +81,7 @@ pub(in crate::mariadb) async fn prepare(
     outcome.sent = true;
     let prepared = last.send(pool, pooled, End::Prepare).await;
     let prepared = prepared.map_err(|failed| not_committed(xid, failed));
-    outcome.settle(pooled, prepared).await?;
-    reported.await;
-    Ok(())
+    outcome.settle(pooled, prepared).await
 }
 
 /// The SQL, sent in one round trip, that prepares a branch or commits it in one phase.

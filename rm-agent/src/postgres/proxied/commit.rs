@@ -75,7 +75,11 @@ impl<'a> Local<'a> {
     ) -> Result<(), Error> {
         if let (Mode::Xa, Some(xid)) = (self.proxied.mode, self.branch.xid) {
             let prepared = self.prepare(connection, xid).await;
-            return prepared.map_err(|error| xa::explain(error, self.proxied.pool.resource()));
+            let pool = &self.proxied.pool;
+            prepared.map_err(|error| xa::explain(error, pool.resource()))?;
+            pool.report_xa_branch(xid, std::mem::take(&mut self.open.hidden))
+                .await;
+            return Ok(());
         }
         if let Some(xid) = self.branch.xid
             && let Some(forecast) = connection
@@ -383,12 +387,9 @@ impl<'a> Local<'a> {
             Ok((requests, outcome))
         };
         let (requests, mut outcome) = unless_canceled(&mut self.canceled, register).await?;
-        let reported = (proxied.pool).report_xa_branch(xid, std::mem::take(&mut self.open.hidden));
         outcome.sent = true;
         let answer = connection.ask(&requests).await;
-        conclude(connection, xid, answer, outcome).await?;
-        reported.await;
-        Ok(())
+        conclude(connection, xid, answer, outcome).await
     }
 }
 

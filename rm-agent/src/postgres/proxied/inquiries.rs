@@ -1,10 +1,6 @@
 //! Makes a client's statements [wait for the undecided rows that they search](crate::engine::searches).
 
-use std::{
-    collections::BTreeSet,
-    sync::Arc,
-    time::{Duration, Instant},
-};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use sqlx::Postgres;
@@ -37,7 +33,7 @@ pub(super) struct Inquiries {
     /// The transaction of `view` has ended.
     has_ended: bool,
     /// The latest transaction is above READ COMMITTED, so the next probably is too.
-    keeps_snapshot: bool,
+    pub(super) keeps_snapshot: bool,
     /// The statement that is about to be sent, and whether the proxy could send it again.
     upcoming: Option<(Arc<Plan>, Option<Inquiry<Postgres>>, bool)>,
     /// Those whose results the client must not get before their review.
@@ -92,11 +88,6 @@ impl Sent<'_> {
 }
 
 impl Inquiries {
-    /// When the open transaction has taken its snapshot, if it keeps that.
-    pub(super) fn kept_snapshot(&mut self) -> Option<Instant> {
-        self.view().opened().filter(|_| self.keeps_snapshot)
-    }
-
     pub(super) fn view(&mut self) -> &mut View {
         if std::mem::take(&mut self.has_ended) {
             self.view = View::default();

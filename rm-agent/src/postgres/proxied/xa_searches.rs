@@ -16,7 +16,7 @@ use crate::{
 pub(super) struct XaSearch {
     searcher: Searcher,
     rows: Rows,
-    /// When its transaction has taken the snapshot that it keeps.
+    /// When its transaction has taken a snapshot, which it may keep.
     snapshot: Option<Instant>,
 }
 
@@ -58,13 +58,13 @@ impl Tracker {
             return Start::Now;
         };
         let values = values(sent.values.map(|values| (sent.types, values)));
-        let snapshot = inquiries.kept_snapshot();
+        let (snapshot, is_outdated) = (inquiries.view().opened(), inquiries.view().is_outdated());
         let rows = match pool
             .known_search_plan(text)
             .map(|plan| plan.footprint(&values))
         {
             Some(footprint)
-                if snapshot.is_none() && !pool.may_wait_in_xa(&footprint, &searcher) =>
+                if !is_outdated && !pool.may_wait_in_xa(&footprint, &searcher, snapshot) =>
             {
                 inquiries.stale_reads.note(&footprint, &searcher);
                 drop(inquiries);
@@ -124,7 +124,9 @@ impl Tracker {
         let may_be_outdated = pool
             .before_xa_statement(&footprint, &searcher, snapshot)
             .await?;
-        let check = match snapshot.filter(|_| may_be_outdated) {
+        // The join may have told the isolation level only during the wait.
+        let keeps_snapshot = self.inquiries.lock().keeps_snapshot;
+        let check = match snapshot.filter(|_| may_be_outdated && keeps_snapshot) {
             Some(at) => {
                 pool.check_snapshot(&Vec::from_iter(footprint.sought().cloned()), at)
                     .await

@@ -1,6 +1,6 @@
 //! Implements the agent's database-specific XA operations for PostgreSQL.
 
-use accede_proto::{Xid, rows::Changes};
+use accede_proto::Xid;
 use futures_util::future::BoxFuture;
 use sqlx::{AssertSqlSafe, Postgres, Row as _};
 
@@ -63,10 +63,9 @@ impl Concurrent for Postgres {
         pooled: &'c mut PooledConnection,
         xid: Xid,
         branch: &'c Branch,
-        changes: Changes,
+        locks: RowLocks,
     ) -> BoxFuture<'c, Result<(), Error>> {
-        let rows = (RowLocks::default(), changes);
-        Box::pin(prepare(pool, pooled, xid, branch, rows))
+        Box::pin(prepare(pool, pooled, xid, branch, locks))
     }
 
     fn end_local<'c>(

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use accede_proto::{Xid, rows::Changes};
+use accede_proto::Xid;
 use bytes::Bytes;
 use sqlx::{Postgres, Row as _};
 
@@ -46,7 +46,7 @@ pub(in crate::postgres) async fn prepare(
     pooled: &mut PooledConnection,
     xid: Xid,
     branch: &Branch,
-    (row_locks, changes): (RowLocks, Changes),
+    row_locks: RowLocks,
 ) -> Result<(), Error> {
     let resource = pool.resource();
     let joined = open::register(pool, xid, row_locks, Bytes::new(), branch.wait_limit());
@@ -57,7 +57,6 @@ pub(in crate::postgres) async fn prepare(
             return Err(refused.into());
         }
     };
-    let reported = pool.report_xa_branch(xid, changes);
     let known = pool.xa_known();
     let fence = known.fence(pool).await?;
     let prefix = known.prefix(pool).await?;
@@ -66,7 +65,6 @@ pub(in crate::postgres) async fn prepare(
     if joined.stays_open() {
         let local = Local::new(pooled.take(), (begun, branch.backend), left);
         joined.keep(pool, local);
-        reported.await;
         return Ok(());
     }
     let Joined {
@@ -91,7 +89,6 @@ pub(in crate::postgres) async fn prepare(
     if pool.sessions_stay() {
         *pooled.session() = session_after_fence(session);
     }
-    reported.await;
     Ok(())
 }
 

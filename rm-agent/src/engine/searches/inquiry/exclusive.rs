@@ -36,8 +36,16 @@ impl<DB: Dialect> Inquiry<DB> {
     }
 
     /// Waits once the lock has been given up. Returns whether they have ended in time.
-    pub(crate) async fn outlast(&mut self, Obstacles(matches): Obstacles) -> bool {
-        let left = self.wait(&View::default(), &matches, true).await;
-        left.is_ok_and(|left| left.undecided.is_empty() && left.rolling_back.is_empty())
+    ///
+    /// # Errors
+    /// If it is an ordinary write, and they have not.
+    pub(crate) async fn outlast(&mut self, Obstacles(matches): Obstacles) -> Result<bool, Error> {
+        let Ok(left) = self.wait(&View::default(), &matches, true).await else {
+            return Ok(false);
+        };
+        match left.undecided.first() {
+            Some(&writer) if self.fallback == Fallback::Fail => Err(self.refusal(writer, &matches)),
+            undecided => Ok(undecided.is_none() && left.rolling_back.is_empty()),
+        }
     }
 }

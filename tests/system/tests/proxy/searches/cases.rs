@@ -346,6 +346,7 @@ pub(super) async fn search_follows_affinities_spellings_and_triggers(server: Ser
          CREATE INDEX by_code ON \"Odd Name\" (code);
          CREATE TABLE ticket (id INTEGER PRIMARY KEY, code TEXT COLLATE NOCASE);
          INSERT INTO ticket VALUES (1, 'ab');
+         CREATE VIRTUAL TABLE names USING fts5 (name, content = customer);
          CREATE TABLE blocked (id INTEGER PRIMARY KEY);
          CREATE TABLE filled (id bigint PRIMARY KEY, amount bigint);
          CREATE TRIGGER fill AFTER INSERT ON filled BEGIN
@@ -353,7 +354,8 @@ pub(super) async fn search_follows_affinities_spellings_and_triggers(server: Ser
     );
     const SEVEN: &[&str] = &["DELETE FROM [odd name] WHERE code = '7'"];
     const LARGE: &[&str] = &["DELETE FROM [odd name] WHERE code = '8'"];
-    let cases: [Case; 15] = [
+    let cases: [Case; 16] = [
+        (&[SPEND], "SELECT rowid FROM names('Ann')", &[], true),
         (
             SEVEN,
             "SELECT rowid FROM `ODD NAME` WHERE CODE = ?",

@@ -171,6 +171,12 @@ pub(super) async fn query_is_refused_if_its_snapshot_lacks_an_earlier_branch(
             Some(&vec![200])
         );
     }
+    let first = Vec::from_iter(level.iter().cloned().chain([step(BALANCE, &[])]));
+    let spend = "UPDATE customer SET balance = 5 WHERE id = 1";
+    assert_eq!(
+        beside(&shop, 1, spend, &first).await??.last(),
+        Some(&vec![5])
+    );
     Ok(())
 }
 
