@@ -18,8 +18,8 @@ use crate::{
 pub use crate::{
     agent::adopt::{Adoption, StillOpen},
     engine::schema::{
-        CaptureStatus, Captured, Finding, HeldProxy, KeptKey, OtherRole, ProxySupport, Refusal,
-        Severity, TableSupport,
+        CaptureStatus, Captured, ExcessPrivileges, Finding, HeldProxy, KeptKey, OtherRole,
+        ProxySupport, Refusal, Severity, TableSupport,
     },
 };
 
@@ -37,24 +37,53 @@ pub async fn other_roles(url: &str) -> Result<Vec<OtherRole>, Error> {
     }
 }
 
+/// Lists the roles that get more through Accede's tables than they have on the service's, except the URL's own.
+/// Changes nothing. Only PostgreSQL grants privileges on a new table that its other tables may not have.
+///
+/// # Errors
+/// If the scheme is unknown, or the database is unreachable or returns an error.
+pub async fn excess_privileges(url: &str) -> Result<Vec<ExcessPrivileges>, Error> {
+    match kind(url)? {
+        Kind::Postgres => postgres::excess_privileges(url).await,
+        Kind::MariaDb | Kind::Sqlite => Ok(Vec::new()),
+    }
+}
+
 /// Creates any missing tables. Idempotent.
 ///
 /// On PostgreSQL, it also restores what the tables have lost in a schema dump, such as time zones,
-/// identities, defaults and checks.
+/// identities, defaults and checks, and revokes [excess privileges](excess_privileges).
 ///
 /// # Errors
 /// If the scheme is unknown, or the database is unreachable or returns an error.
 pub async fn create(url: &str) -> Result<(), Error> {
-    create_boxed(kind(url)?, url).await
+    for ExcessPrivileges {
+        role,
+        grant_for_agent,
+        ..
+    } in create_and_list_revoked(url).await?
+    {
+        tracing::warn!(
+            role,
+            grant_for_agent,
+            "revoked the privileges through which a role got more from Accede's tables than from the service's"
+        );
+    }
+    Ok(())
 }
 
-/// Without the box, each crate that creates the tables would compile all three databases' code.
-fn create_boxed(kind: Kind, url: &str) -> BoxFuture<'_, Result<(), Error>> {
-    match kind {
-        Kind::Postgres => Box::pin(postgres::create(url)),
-        Kind::MariaDb => Box::pin(mariadb::create(url)),
-        Kind::Sqlite => Box::pin(sqlite::create(url)),
-    }
+/// Like [`create`], for `accede schema create`. Without the box, each crate that creates the tables would
+/// compile all three databases' code.
+#[doc(hidden)]
+pub fn create_and_list_revoked(url: &str) -> BoxFuture<'_, Result<Vec<ExcessPrivileges>, Error>> {
+    Box::pin(async move {
+        match kind(url)? {
+            Kind::Postgres => return postgres::create(url).await,
+            Kind::MariaDb => mariadb::create(url).await?,
+            Kind::Sqlite => sqlite::create(url).await?,
+        }
+        Ok(Vec::new())
+    })
 }
 
 /// Checks that the tables exist and match what this version requires.

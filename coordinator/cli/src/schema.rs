@@ -1,5 +1,6 @@
 //! Implements the `accede schema` commands.
 
+mod access;
 mod proxy;
 
 use std::fmt::Display;
@@ -8,11 +9,12 @@ use accede_link::session::ClusterId;
 use accede_proto::v1::GetStatusRequest;
 use accede_rm_agent::{
     Error,
-    schema::{self, Adoption, CaptureStatus, KeptKey, OtherRole, TableSupport},
+    schema::{self, Adoption, KeptKey, TableSupport},
 };
 use serde::Serialize;
 use serde_json::json;
 
+use self::access::Access;
 use crate::{
     args::Schema,
     client::{Coordinator, Target},
@@ -22,16 +24,13 @@ use crate::{
 };
 
 /// What `accede schema … --json` prints.
-#[derive(Serialize)]
+#[derive(Default, Serialize)]
 struct Answer {
     done: &'static str,
     #[serde(skip_serializing_if = "Option::is_none")]
     sql: Option<&'static str>,
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    other_roles: Vec<OtherRole>,
-    /// The error from looking up which other database roles can access Accede's tables.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    other_roles_unknown: Option<String>,
+    #[serde(flatten)]
+    access: Access,
     #[serde(skip_serializing_if = "Option::is_none")]
     tables: Option<Vec<TableSupport>>,
     /// The error from checking which statements AT supports on each of the application's tables.
@@ -52,67 +51,72 @@ pub(crate) async fn run(
     coordinator: &Target,
     output: Output,
 ) -> Result<(), Failure> {
-    let (done, sql, text) = match args {
-        Schema::Create { url } => {
-            schema::create(url).await.map_err(|error| failure(&error))?;
-            (
-                "create",
-                None,
-                "Accede's tables are now up to date; run `accede schema check` to verify them.",
-            )
-        }
-        Schema::Check { url, proxy } if proxy.proxy => {
-            return proxy::check(url, proxy, output).await;
-        }
-        Schema::Check { url, .. } => {
-            schema::check(url).await.map_err(|error| failure(&error))?;
-            ("check", None, "The database is prepared for AT mode.")
-        }
-        Schema::Adopt { url } => return adopt(url, coordinator, output).await,
+    match args {
+        Schema::Create { url } => create(url, output).await,
+        Schema::Check { url, proxy } if proxy.proxy => proxy::check(url, proxy, output).await,
+        Schema::Check { url, .. } => check(url, output).await,
+        Schema::Adopt { url } => adopt(url, coordinator, output).await,
         Schema::Capture {
             url, remove: true, ..
-        } => return remove_capture(url, output).await,
+        } => remove_capture(url, output).await,
         Schema::Capture {
             url, keep, print, ..
-        } => return capture(url, keep, *print, output).await,
+        } => capture(url, keep, *print, output).await,
         Schema::Print { url } => {
             let sql = schema::print(url).map_err(|error| failure(&error))?;
-            ("print", Some(sql), sql)
+            let answer = Answer {
+                done: "print",
+                sql: Some(sql),
+                ..Answer::default()
+            };
+            output.write(&answer, sql)
         }
-    };
-    let others = match args {
-        Schema::Create { url } | Schema::Check { url, .. } => schema::other_roles(url).await,
-        _ => Ok(Vec::new()),
-    };
-    let others = others.map_err(|error| sentence(&error));
-    let tables = match args {
-        Schema::Check { url, .. } => Some(schema::tables(url).await.map_err(|e| sentence(&e))),
-        _ => None,
-    };
-    let support = tables.as_ref().map(|t| view::table_support(t, output));
-    let support = support.unwrap_or_default();
-    let status = match args {
-        Schema::Check { url, .. } => schema::capture_status(url).await,
-        _ => Ok(CaptureStatus::default()),
-    };
-    let status = status.map_err(|error| failure(&error))?;
+    }
+}
+
+async fn create(url: &str, output: Output) -> Result<(), Failure> {
+    let revoked = schema::create_and_list_revoked(url).await;
+    let access = Access::read(url, revoked.map_err(|error| failure(&error))?).await?;
     let text = format!(
-        "{text}{}{support}{}{}",
-        view::capture_problem(status.problem.as_deref()),
-        view::kept_keys(&status.kept_keys),
-        view::other_roles(&others)
+        "Accede's tables are now up to date; run `accede schema check` to verify them.{}",
+        access.text()
     );
     let answer = Answer {
-        done,
-        sql,
-        other_roles_unknown: others.as_ref().err().cloned(),
-        other_roles: others.unwrap_or_default(),
-        tables_unknown: tables.clone().and_then(Result::err),
-        tables: tables.and_then(Result::ok),
+        done: "create",
+        access,
+        ..Answer::default()
+    };
+    output.write(&answer, &text)
+}
+
+async fn check(url: &str, output: Output) -> Result<(), Failure> {
+    schema::check(url).await.map_err(|error| failure(&error))?;
+    let access = Access::read(url, Vec::new()).await?;
+    let tables = schema::tables(url).await.map_err(|error| sentence(&error));
+    let status = schema::capture_status(url).await;
+    let status = status.map_err(|error| failure(&error))?;
+    let verdict = match access.verdict() {
+        Ok(()) => "The database is prepared for AT mode.",
+        Err(_) => "The database is not prepared for AT mode.",
+    };
+    let text = format!(
+        "{verdict}{}{}{}{}",
+        view::capture_problem(status.problem.as_deref()),
+        view::table_support(&tables, output),
+        view::kept_keys(&status.kept_keys),
+        access.text()
+    );
+    let answer = Answer {
+        done: "check",
+        sql: None,
+        access,
+        tables_unknown: tables.clone().err(),
+        tables: tables.ok(),
         capture_problem: status.problem,
         kept_keys: status.kept_keys,
     };
-    output.write(&answer, &text)
+    output.write(&answer, &text)?;
+    answer.access.verdict()
 }
 
 async fn capture(url: &str, keep: &[String], print: bool, output: Output) -> Result<(), Failure> {

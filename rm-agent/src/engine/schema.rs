@@ -43,6 +43,20 @@ pub struct OtherRole {
     pub statements: Vec<String>,
 }
 
+/// The privileges through which a role gets more from Accede's tables than it has on the service's.
+#[derive(Clone, Debug, PartialEq, Eq, serde::Serialize)]
+#[non_exhaustive]
+pub struct ExcessPrivileges {
+    /// The role's name. `PUBLIC` means every role.
+    pub role: String,
+    /// The statements that take them away.
+    pub statements: Vec<String>,
+    /// Whether those concern only Accede's tables, so that [`create`](crate::schema::create) runs them.
+    pub is_revocable: bool,
+    /// The statement that gives them back for good, if the role may be an agent's.
+    pub grant_for_agent: Option<String>,
+}
+
 /// Which statements an AT branch can run on a table. A field is `None` if the statement is
 /// accepted.
 #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize)]

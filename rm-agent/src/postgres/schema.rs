@@ -17,7 +17,9 @@ use crate::{
     engine::{
         planning::{allowed::Allowed, samples::Samples},
         pool::single,
-        schema::{CaptureStatus, Captured, Finding, HeldProxy, OtherRole, TableSupport},
+        schema::{
+            CaptureStatus, Captured, ExcessPrivileges, Finding, HeldProxy, OtherRole, TableSupport,
+        },
     },
     error::Error,
 };
@@ -73,13 +75,15 @@ async fn connect(url: &str) -> Result<PgPool, Error> {
     Ok(pool)
 }
 
-/// Creates this library's tables where they are missing, and repairs the others. Safe to repeat.
-pub(crate) async fn create(url: &str) -> Result<(), Error> {
+/// Creates this library's tables where they are missing, and repairs the others. Safe to repeat. Returns the
+/// privileges that it has revoked.
+pub(crate) async fn create(url: &str) -> Result<Vec<ExcessPrivileges>, Error> {
     let pool = connect(url).await?;
     let create = async {
         // The migrations rely on the keys and defaults of the tables that exist.
         let sql = damage::repairs(&pool).await? + SQL;
-        sqlx::raw_sql(AssertSqlSafe(sql)).execute(&pool).await
+        sqlx::raw_sql(AssertSqlSafe(sql)).execute(&pool).await?;
+        roles::revoke_excess(&pool).await
     };
     let created = create.await;
     // Only after a failure, because Seata's table may be in a later schema of the search path.
@@ -90,9 +94,7 @@ pub(crate) async fn create(url: &str) -> Result<(), Error> {
     };
     pool.close().await;
     explained?;
-    created
-        .map(drop)
-        .map_err(Error::database("creating the tables"))
+    created.map_err(Error::database("creating the tables"))
 }
 
 /// Checks that this library's tables exist and have the expected definitions.
@@ -145,6 +147,13 @@ pub(crate) async fn remove_capture(url: &str) -> Result<Vec<String>, Error> {
 pub(crate) async fn other_roles(url: &str) -> Result<Vec<OtherRole>, Error> {
     let pool = connect(url).await?;
     let found = roles::others(&pool).await;
+    pool.close().await;
+    found.map_err(Error::database("reading the privileges of other roles"))
+}
+
+pub(crate) async fn excess_privileges(url: &str) -> Result<Vec<ExcessPrivileges>, Error> {
+    let pool = connect(url).await?;
+    let found = roles::excess(&pool).await;
     pool.close().await;
     found.map_err(Error::database("reading the privileges of other roles"))
 }

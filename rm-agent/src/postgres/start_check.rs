@@ -170,7 +170,8 @@ async fn check_privileges(pool: &PgPool, privileges: &[(&str, &str)]) -> Result<
         if !granted.map_err(failed())?.try_get(0).map_err(failed())? {
             return Err(Error::Configuration(format!(
                 "the database role has no {privilege} privilege on {table}; run GRANT SELECT, \
-                 INSERT, UPDATE, DELETE ON undo_log, accede_fence, accede_meta TO <role>"
+                 INSERT, UPDATE, DELETE ON undo_log, accede_fence, accede_meta, accede_outbox, \
+                 accede_unsettled, accede_parked TO <role>"
             )));
         }
     }

@@ -3,11 +3,11 @@
 use accede_proxy::{HeldConfig, Mode};
 use accede_rm_agent::{
     AtPool, AtPoolBuilder, mariadb,
-    schema::{self, Finding, HeldProxy, OtherRole, ProxySupport, Severity},
+    schema::{self, Finding, HeldProxy, ProxySupport, Severity},
 };
 use serde::Serialize;
 
-use super::sentence;
+use super::{Access, sentence};
 use crate::{
     args::{MySqlOptions, ProxyCheckOptions, ProxyMode},
     failure::Failure,
@@ -23,10 +23,8 @@ struct Answer {
     ready: bool,
     #[serde(flatten)]
     details: Details,
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    other_roles: Vec<OtherRole>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    other_roles_unknown: Option<String>,
+    #[serde(flatten)]
+    access: Access,
 }
 
 /// What the check found, which depends on the proxy's mode.
@@ -74,7 +72,8 @@ pub(super) async fn check(
         ProxyMode::Held => held(url, given).await?,
         mode => tables(url, given, mode.into()).await?,
     };
-    let ready = details.is_ready();
+    let access = Access::read(url, Vec::new()).await?;
+    let ready = details.is_ready() && access.verdict().is_ok();
     let verdict = match ready {
         true if given.mode == Some(ProxyMode::Held) => {
             "The database is prepared for the proxy. This check cannot see the application's own \
@@ -83,22 +82,16 @@ pub(super) async fn check(
         true => "The database is prepared for the proxy.",
         false => "The database is not prepared for the proxy.",
     };
-    let others = schema::other_roles(url).await.map_err(|e| sentence(&e));
-    let text = format!(
-        "{verdict}{}{}",
-        details.text(output),
-        view::other_roles(&others)
-    );
+    let text = format!("{verdict}{}{}", details.text(output), access.text());
     let answer = Answer {
         done: "check",
         ready,
         details,
-        other_roles_unknown: others.as_ref().err().cloned(),
-        other_roles: others.unwrap_or_default(),
+        access,
     };
     output.write(&answer, &text)?;
     let problem = match answer.details {
-        _ if ready => return Ok(()),
+        _ if answer.details.is_ready() => return answer.access.verdict(),
         Details::Tables(_) => "the proxy would refuse writes to this database",
         Details::Held { .. } => "held sessions would fail on this database",
     };

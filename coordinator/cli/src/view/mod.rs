@@ -17,7 +17,7 @@ mod waiting;
 pub(crate) use findings::findings;
 pub(crate) use members::MembersView;
 pub(crate) use resources::ResourcesView;
-pub(crate) use roles::other_roles;
+pub(crate) use roles::{excess_privileges, other_roles, revoked_privileges};
 pub(crate) use row_locks::RowLocksView;
 pub(crate) use safety::SafetyView;
 pub(crate) use status::StatusView;

@@ -1,7 +1,7 @@
-//! Checks that `accede schema` lists other roles with access to Accede's tables, and that its
-//! statements revoke that access.
+//! Checks that `accede schema` revokes the privileges on Accede's tables that would leak rows, lists the other
+//! roles with access, and prints statements that revoke that too.
 
-use std::process::Command;
+use std::process::{Command, Output};
 
 use accede_test_servers::{mariadb, postgres::Postgres};
 use accede_tests::daemon::{binary, without_settings};
@@ -9,10 +9,14 @@ use anyhow::{Result, ensure};
 use serde_json::Value;
 use sqlx::{AssertSqlSafe, Connection as _, MySqlConnection, PgConnection, raw_sql};
 
-pub(crate) fn schema(words: &[&str]) -> Result<String> {
+fn run_schema(words: &[&str]) -> Result<Output> {
     let mut command = Command::new(binary());
     without_settings(&mut command);
-    let output = command.arg("schema").args(words).output()?;
+    Ok(command.arg("schema").args(words).output()?)
+}
+
+pub(crate) fn schema(words: &[&str]) -> Result<String> {
+    let output = run_schema(words)?;
     ensure!(
         output.status.success(),
         "{}",
@@ -42,6 +46,108 @@ fn others(url: &str, is_wanted: impl Fn(&str) -> bool) -> Result<(Vec<String>, S
     }
     roles.sort();
     Ok((roles, statements))
+}
+
+async fn run_as(url: &str, role: &str, sql: &str) -> Result<()> {
+    let mut connection =
+        PgConnection::connect(&url.replace("postgres@", &format!("{role}@"))).await?;
+    raw_sql(AssertSqlSafe(sql.to_owned()))
+        .execute(&mut connection)
+        .await?;
+    Ok(())
+}
+
+/// Which of reading undo records, writing them, and publishing a role may do, as `r`, `w` and `p`.
+async fn abilities(url: &str, role: &str) -> Result<String> {
+    let mut letters = String::new();
+    for (letter, sql) in [
+        ('r', "SELECT rollback_info FROM undo_log"),
+        ('w', "INSERT INTO undo_log VALUES (1, 1, '', 0, now())"),
+        (
+            'p',
+            "INSERT INTO accede_outbox (topic, body) VALUES ('t', '')",
+        ),
+    ] {
+        match run_as(
+            url,
+            "postgres",
+            &format!("BEGIN; SET LOCAL ROLE {role}; {sql}; ROLLBACK"),
+        )
+        .await
+        {
+            Ok(()) => letters.push(letter),
+            Err(error) => ensure!(error.to_string().contains("permission denied"), "{error}"),
+        }
+    }
+    Ok(letters)
+}
+
+#[tokio::test]
+async fn no_role_gets_more_from_accedes_tables_than_from_the_services() -> Result<()> {
+    let server = Postgres::start();
+    let url = &server.url("postgres");
+    let before = "CREATE ROLE anon; CREATE ROLE gateway LOGIN NOINHERIT IN ROLE anon;
+        CREATE ROLE administrator LOGIN BYPASSRLS IN ROLE anon;
+        CREATE ROLE services; CREATE ROLE app LOGIN IN ROLE services; CREATE ROLE tenant LOGIN;
+        CREATE ROLE readers; CREATE ROLE analyst LOGIN IN ROLE readers;
+        CREATE ROLE backup LOGIN BYPASSRLS IN ROLE readers; CREATE ROLE stranger LOGIN; CREATE ROLE relay LOGIN;
+        ALTER DEFAULT PRIVILEGES GRANT ALL ON TABLES TO anon, services, tenant;
+        ALTER DEFAULT PRIVILEGES GRANT SELECT ON TABLES TO readers;
+        CREATE TABLE note (id int PRIMARY KEY, owner text);
+        ALTER TABLE note ENABLE ROW LEVEL SECURITY;
+        CREATE POLICY own ON note USING (owner = current_user);
+        CREATE POLICY all_rows ON note TO services USING (true);
+        ALTER DEFAULT PRIVILEGES GRANT ALL ON TABLES TO stranger";
+    // The tables exist already, as after an upgrade.
+    let tables = schema(&["print", url])?;
+    let relay = "GRANT SELECT, UPDATE, DELETE ON accede_outbox TO relay";
+    run_as(url, "postgres", &format!("{before}; {tables}; {relay}")).await?;
+    assert_eq!(abilities(url, "anon").await?, "rwp");
+    for words in [
+        &["check", url][..],
+        &["check", url, "--proxy", "--mode", "xa"],
+    ] {
+        let output = run_schema(words)?;
+        let text = String::from_utf8(output.stdout)?;
+        ensure!(
+            output.status.code() == Some(1)
+                && text.contains("hides: anon, readers, stranger, tenant."),
+            "{text}"
+        );
+    }
+
+    let created: Value = serde_json::from_str(&schema(&["create", url, "--json"])?)?;
+    for (role, expected) in [
+        ("anon", ""),
+        ("administrator", "rwp"),
+        ("app", "rwp"),
+        ("tenant", "wp"),
+        ("analyst", ""),
+        ("backup", "r"),
+        ("stranger", ""),
+    ] {
+        assert_eq!(abilities(url, role).await?, expected, "{role}");
+    }
+    run_as(url, "relay", "DELETE FROM accede_outbox RETURNING body").await?;
+    schema(&["check", url])?;
+    schema(&["check", &url.replace("postgres@", "app@")])?;
+
+    // The printed statement makes a restricted role an agent's for good.
+    let grant = created["revoked_privileges"][3]["grant_for_agent"].as_str();
+    run_as(url, "postgres", grant.expect("the tenant's")).await?;
+    ensure!(!schema(&["create", url])?.contains("Revoked"));
+    schema(&["check", &url.replace("postgres@", "tenant@")])?;
+
+    // A later policy is noticed, and so is a role that needs no grant.
+    let later = "DROP POLICY all_rows ON note; CREATE ROLE curious LOGIN IN ROLE pg_read_all_data";
+    run_as(url, "postgres", later).await?;
+    let text = String::from_utf8(run_schema(&["check", url])?.stdout)?;
+    ensure!(
+        text.contains("hides: curious, services.")
+            && text.contains("REVOKE pg_read_all_data FROM curious;"),
+        "{text}"
+    );
+    Ok(())
 }
 
 #[tokio::test]
