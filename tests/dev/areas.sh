@@ -123,7 +123,7 @@ area_proxy() {
     version='on MariaDB' suite tests/system:proxy mysql::
     # CI runs these on PostgreSQL 18, in the area "databases".
     not_in_ci proxy_suites
-    version=copies RUST_TEST_THREADS=5 suite tests/system:proxy copies::
+    version=copies with=redis RUST_TEST_THREADS=5 suite tests/system:proxy copies::
     version=memory slow alone suite tests/system:proxy held::memory:: --ignored --nocapture
     # Its orders must end within the default timeouts.
     local rushes=(rush::{proxy_on_postgres,library_on_mariadb})

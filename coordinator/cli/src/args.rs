@@ -28,7 +28,10 @@ pub(crate) use self::{
     example::{Example, ExampleDatabase, Language},
     lock::{Lock, RowLocks, Run, Service},
     message::{Message, MessageFilter, MessageRef, Selected},
-    proxy::{HeldIsolation, HeldOptions, MySqlOptions, Proxy, ProxyCheckOptions, ProxyMode, Reads},
+    proxy::{
+        HeldIsolation, HeldOptions, MySqlOptions, Proxy, ProxyCheckOptions, ProxyMode, Reads,
+        with_allowed,
+    },
     relay::{AgentOptions, Relay},
     repair::{Repair, Scope},
     subscription::{Delivery, Remove, Subscription},

@@ -6,7 +6,7 @@ use accede_proxy::{Config, Error, HeldConfig, Isolation, MySqlConfig, Proxy};
 use accede_rm_agent::mariadb;
 
 use crate::{
-    args::{self, HeldIsolation, HeldOptions, MySqlOptions, ProxyMode, Reads},
+    args::{self, HeldIsolation, HeldOptions, MySqlOptions, ProxyMode, Reads, with_allowed},
     failure::Failure,
     output::Output,
     relay::{agent_builder, postgres_pool},
@@ -144,21 +144,16 @@ fn mysql_config(given: &args::Proxy) -> Result<Option<MySqlConfig>, Failure> {
 }
 
 fn mysql_pool(given: &args::Proxy) -> mariadb::AtPoolBuilder {
-    let mut pool = mariadb::AtPool::builder(&given.url)
+    let pool = mariadb::AtPool::builder(&given.url)
         .phase_two_connections(given.agent.phase_two_connections)
         .lock_wait(given.lock_wait);
-    for (table, trigger) in &given.allow_trigger {
-        pool = pool.allow_trigger(table, trigger);
-    }
+    let pool = with_allowed!(pool, given.allow_trigger, given.allow_function);
     given.mysql.apply(pool)
 }
 
 fn pool(given: &args::Proxy) -> accede_rm_agent::AtPoolBuilder {
-    let mut pool = postgres_pool(&given.agent, &given.url).lock_wait(given.lock_wait);
-    for (table, trigger) in &given.allow_trigger {
-        pool = pool.allow_trigger(table, trigger);
-    }
-    pool
+    let pool = postgres_pool(&given.agent, &given.url).lock_wait(given.lock_wait);
+    with_allowed!(pool, given.allow_trigger, given.allow_function)
 }
 
 fn config(given: &args::Proxy) -> Config {

@@ -420,11 +420,16 @@ impl RmAgentBuilder {
             let participant = act.action.bind(names, &prepared, &pools, database)?;
             match (participant, &messaging.broker) {
                 (Participant::Subscriber { receive, .. }, Some(broker)) => {
+                    let name = act.database.unwrap_or_default();
+                    let tables = pools.message_tables(&name)?;
+                    let mut known = messaging.databases.iter().map(|(resource, _)| resource);
+                    let database = known.find(|resource| *resource.name == name);
                     messaging.readers.push(Reader {
                         subscription: act.resource,
                         broker: broker.clone(),
                         receive,
-                        tables: pools.message_tables(&act.database.unwrap_or_default())?,
+                        database: Arc::clone(database.expect("it has message tables")),
+                        tables,
                         limiter: limiters.steps,
                         limit: self.limits.phase_two,
                         // Assume that the subscriber has an outage until it handles a message

@@ -209,6 +209,10 @@ pub(super) const RELAY_MAX_PENDING_DELETES: usize = 128;
 pub(super) const RELAY_NO_TABLE: Duration = Duration::from_secs(5);
 /// Delay before a retry after a message operation failed in the database, coordinator or broker.
 pub(super) const RELAY_PAUSE: Duration = Duration::from_secs(1);
+
+/// How long a subscription waits for the coordinator to say whether a database that has just become available is
+/// a copy. Its messages must also flow without a coordinator.
+pub(super) const FIRST_VERDICT: Duration = Duration::from_secs(3);
 /// Delay between the attempts of a parked message while all messages of its subscription fail.
 pub(super) const PARKED_OUTAGE_PAUSE: Duration = Duration::from_secs(2);
 /// If a poll of the outbox takes no longer than this, the next one starts as soon as a message is

@@ -203,6 +203,27 @@ impl Resource {
             .send_if_modified(|verdict| std::mem::replace(verdict, Verdict::Copy) != Verdict::Copy);
     }
 
+    /// Whether the coordinator takes the database for a copy. At a broker, that would send the original's
+    /// messages again, and consume them.
+    pub(super) fn is_copy(&self) -> bool {
+        matches!(
+            *self.verdict.borrow(),
+            Verdict::Copy | Verdict::ForeignCluster
+        )
+    }
+
+    /// If the database is unavailable, waits for it, and then briefly for the coordinator's verdict.
+    pub(super) async fn until_judged(&self) {
+        let is_unavailable =
+            |state: &ResourceState| matches!(state, ResourceState::Unavailable { .. });
+        let (mut state, mut verdict) = (self.state(), self.verdict());
+        if is_unavailable(&state.borrow()) {
+            drop(state.wait_for(|state| !is_unavailable(state)).await);
+            let judged = verdict.wait_for(|verdict| *verdict != Verdict::None);
+            drop(tokio::time::timeout(super::limits::FIRST_VERDICT, judged).await);
+        }
+    }
+
     /// Records that every coordinator belongs to a different cluster than this agent.
     pub(super) fn mark_foreign_cluster(&self, problem: &str) {
         // A resource without an identity is unreachable or misconfigured, and keeps that state.

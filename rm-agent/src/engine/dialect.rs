@@ -338,6 +338,11 @@ pub(crate) trait Dialect: Poolable + Driver {
         Box::pin(std::future::ready(Err(unrecorded().into())))
     }
 
+    /// Whether the modes of a transaction that has committed stay in force until a rollback.
+    fn keeps_modes(_: &mut PooledConnection<Self>) -> bool {
+        false
+    }
+
     /// The SQL that commits a local transaction without an undo record.
     fn commit_text(_: &mut PooledConnection<Self>, _: Kind) -> &'static str {
         "COMMIT"

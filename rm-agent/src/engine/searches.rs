@@ -28,6 +28,7 @@ mod footprint;
 mod hidden;
 mod inquiry;
 mod matching;
+mod notifiers;
 mod plan;
 mod probe;
 mod records;

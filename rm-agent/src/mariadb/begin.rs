@@ -54,7 +54,9 @@ impl AtConnection {
                         };
                         Box::pin(session::send(connection, with_modes(message, modes)))
                     });
-                send.await?
+                let row = send.await?;
+                self.pooled.session().has_modes |= modes != Modes::default();
+                row
             }
         };
         // Read the connection's checkout count again, because a lost connection may just have been

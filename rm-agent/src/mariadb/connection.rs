@@ -27,6 +27,9 @@ pub(crate) struct SessionState {
     pub(super) checked: Option<(Session, u32)>,
     /// The application has locked tables, or controls the session's transactions by itself.
     pub(super) is_manual: bool,
+    /// An isolation level or an access mode has been set for one transaction. Only COMMIT and ROLLBACK end
+    /// those, and the agent commits by switching autocommit on.
+    pub(super) has_modes: bool,
     /// Present if the session belongs to a proxy's client.
     pub(super) lent: Option<Extent>,
 }
@@ -76,7 +79,7 @@ impl Poolable for MySql {
         session: &'c mut SessionState,
     ) -> BoxFuture<'c, Result<(), sqlx::Error>> {
         Box::pin(async move {
-            session.only_reads = false;
+            (session.only_reads, session.has_modes) = (false, false);
             let Some(name) = session.xa.take() else {
                 let text = session.lent.map_or(ROLLBACK, Extent::roll_back);
                 return sqlx::raw_sql(text).execute(connection).await.map(drop);

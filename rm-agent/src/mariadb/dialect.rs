@@ -126,6 +126,11 @@ impl Dialect for MySql {
         }
     }
 
+    fn keeps_modes(pooled: &mut PooledConnection) -> bool {
+        let session = pooled.session();
+        session.has_modes && session.lent.is_none()
+    }
+
     fn depends_on_session(statement: &Statement) -> bool {
         quotes::has_double_quote(statement)
     }

@@ -50,6 +50,9 @@ pub(crate) struct Proxy {
     /// Accept a trigger whose effects, such as a NOTIFY, a rollback cannot undo. May be repeated.
     #[arg(long, value_name = "TABLE:TRIGGER", value_parser = table_and_trigger)]
     pub(crate) allow_trigger: Vec<(String, String)>,
+    /// Accept a function whose effects a rollback cannot undo: a NOTIFY, or on MySQL any write. May be repeated.
+    #[arg(long, value_name = "NAME")]
+    pub(crate) allow_function: Vec<String>,
     /// How long a branch waits for a lock, in the database or at the coordinator.
     #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = lock_wait)]
     pub(crate) lock_wait: Duration,
@@ -72,14 +75,29 @@ pub(crate) struct Proxy {
     pub(crate) mysql: MySqlOptions,
 }
 
+/// Applies `--allow-trigger` and `--allow-function` to the pool builder of any database.
+macro_rules! with_allowed {
+    ($pool:expr, $triggers:expr, $functions:expr) => {{
+        let mut pool = $pool;
+        for (table, trigger) in &$triggers {
+            pool = pool.allow_trigger(table, trigger);
+        }
+        for function in &$functions {
+            // MySQL ignores the case of a name, and PostgreSQL does unless it is quoted.
+            pool = pool
+                .allow_function(function)
+                .allow_function(&function.to_lowercase());
+        }
+        pool
+    }};
+}
+pub(crate) use with_allowed;
+
 const MYSQL: &str = "MySQL and MariaDB";
 
-/// The library's settings for functions and columns, as flags.
+/// The library's settings for columns, as flags.
 #[derive(Clone, Debug, Default, PartialEq, Args)]
 pub(crate) struct MySqlOptions {
-    /// Accept a function whose writes, if it has any, are not undone. May be repeated.
-    #[arg(long, value_name = "NAME", help_heading = MYSQL)]
-    allow_function: Vec<String>,
     /// Let other writers change this column while a branch can be undone. May be repeated.
     #[arg(long, value_name = "TABLE:COLUMN", value_parser = table_and_column, help_heading = MYSQL)]
     merge_column: Vec<(String, String)>,
@@ -91,9 +109,6 @@ pub(crate) struct MySqlOptions {
 
 impl MySqlOptions {
     pub(crate) fn apply(&self, mut pool: AtPoolBuilder) -> AtPoolBuilder {
-        for function in &self.allow_function {
-            pool = pool.allow_function(&function.to_lowercase());
-        }
         for (table, column) in &self.merge_column {
             pool = pool.merge_column(table, column);
         }
@@ -163,6 +178,9 @@ pub(crate) struct ProxyCheckOptions {
     /// A trigger that the proxy accepts, although a rollback cannot undo its effects. May be repeated.
     #[arg(long, value_name = "TABLE:TRIGGER", value_parser = table_and_trigger, requires = "proxy")]
     pub(crate) allow_trigger: Vec<(String, String)>,
+    /// A function that the proxy accepts likewise. May be repeated.
+    #[arg(long, value_name = "NAME", requires = "proxy")]
+    pub(crate) allow_function: Vec<String>,
     /// The URL with which the proxy rolls back branches. Defaults to `UNDO_DATABASE_URL`, as it does there.
     #[arg(long, value_name = "URL", requires = "proxy")]
     pub(crate) undo_url: Option<String>,

@@ -21,7 +21,7 @@ use super::{
     url::DatabaseUrl,
 };
 use crate::{
-    args::{Dev, MySqlOptions, ProxyMode, Reads},
+    args::{Dev, MySqlOptions, ProxyMode, Reads, with_allowed},
     client::Target,
     failure::Failure,
     output, view,
@@ -38,6 +38,7 @@ pub(super) struct Server {
     proxy: Proxy,
     held: Option<HeldConfig>,
     allowed_triggers: Vec<(String, String)>,
+    allowed_functions: Vec<String>,
     mysql: MySqlOptions,
     /// The proxy runs in AT mode on PostgreSQL.
     pub(super) captures: bool,
@@ -127,6 +128,7 @@ impl Server {
             held,
             urls,
             allowed_triggers: common.given.allow_trigger.clone(),
+            allowed_functions: common.given.allow_function.clone(),
             mysql: common.given.mysql.clone(),
             captures: common.given.mode == ProxyMode::At && kind == Kind::Postgres,
             commits_last,
@@ -152,12 +154,14 @@ impl Server {
         agent: RmAgentBuilder,
         resource: &str,
     ) -> Result<RmAgent, Error> {
-        let (url, triggers) = (self.url_of(database), self.allowed_triggers.iter());
+        let url = self.url_of(database);
         match &self.proxy {
             Proxy::Postgres(proxy) => {
-                let pool = triggers.fold(AtPool::builder(&url), |pool, (table, trigger)| {
-                    pool.allow_trigger(table, trigger)
-                });
+                let pool = with_allowed!(
+                    AtPool::builder(&url),
+                    self.allowed_triggers,
+                    self.allowed_functions
+                );
                 let agent = agent.postgres_pool(resource, pool).start().await?;
                 proxy
                     .attach(database, agent.postgres_pool(resource)?)
@@ -166,9 +170,7 @@ impl Server {
             }
             Proxy::MySql(proxy) => {
                 let pool = self.mysql.apply(mariadb::AtPool::builder(&url));
-                let pool = triggers.fold(pool, |pool, (table, trigger)| {
-                    pool.allow_trigger(table, trigger)
-                });
+                let pool = with_allowed!(pool, self.allowed_triggers, self.allowed_functions);
                 let agent = agent.mariadb_pool(resource, pool).start().await?;
                 proxy.attach(database, agent.mariadb_pool(resource)?);
                 Ok(agent)

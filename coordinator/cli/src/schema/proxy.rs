@@ -9,7 +9,7 @@ use serde::Serialize;
 
 use super::{Access, sentence};
 use crate::{
-    args::{MySqlOptions, ProxyCheckOptions, ProxyMode},
+    args::{MySqlOptions, ProxyCheckOptions, ProxyMode, with_allowed},
     failure::Failure,
     output::Output,
     view,
@@ -120,10 +120,8 @@ async fn mysql(url: &str, given: &ProxyCheckOptions) -> Result<Details, Failure>
         return Err(crate::proxy::only_for_postgres());
     }
     refuse_held_flags(given)?;
-    let mut pool = mariadb::AtPool::builder(url);
-    for (table, trigger) in &given.allow_trigger {
-        pool = pool.allow_trigger(table, trigger);
-    }
+    let pool = mariadb::AtPool::builder(url);
+    let pool = with_allowed!(pool, given.allow_trigger, given.allow_function);
     schema::check(url).await.map_err(|error| failure(&error))?;
     let support = schema::check_mariadb_proxy(given.mysql.apply(pool)).await;
     let support = support.map_err(|error| failure(&error))?;
@@ -160,9 +158,7 @@ fn pool(url: &str, given: &ProxyCheckOptions) -> AtPoolBuilder {
     if let Some(url) = given.undo_url.clone().or_else(from_environment) {
         pool = pool.undo_url(&url);
     }
-    for (table, trigger) in &given.allow_trigger {
-        pool = pool.allow_trigger(table, trigger);
-    }
+    let pool = with_allowed!(pool, given.allow_trigger, given.allow_function);
     if given.behind_pooler {
         pool.behind_pooler()
     } else {

@@ -239,6 +239,12 @@ impl Host for ClientHost<'_> {
         self.id
     }
 
+    fn note_defaults(&self, defaults: &str) {
+        if self.is_own_database && *self.role == *self.shared.upstream.user() {
+            self.holder.pool.note_defaults(defaults);
+        }
+    }
+
     fn now(&self) -> Instant {
         clock::now()
     }

@@ -32,6 +32,8 @@ pub(super) struct Pool {
     usage: watch::Sender<Usage>,
     /// Each with the time of its last use.
     idle: Mutex<Vec<(Session, Instant)>>,
+    /// The role's default settings at the latest login of a client, and when they were first seen.
+    defaults: Mutex<Option<(String, Instant)>>,
     /// How the database has last asked for the proxy's password.
     method: Mutex<Option<Method>>,
 }
@@ -64,6 +66,7 @@ impl Pool {
             usage: watch::Sender::default(),
             retirement,
             idle: Mutex::default(),
+            defaults: Mutex::default(),
             method: Mutex::default(),
         }
     }
@@ -78,6 +81,14 @@ impl Pool {
 
     pub(super) fn method(&self) -> Option<Method> {
         *self.method.lock()
+    }
+
+    /// A session keeps the defaults of its login, so older ones must not serve a client that has others.
+    pub(super) fn note_defaults(&self, defaults: &str) {
+        let mut known = self.defaults.lock();
+        if known.as_ref().is_none_or(|(known, _)| known != defaults) {
+            *known = Some((defaults.to_owned(), clock::now()));
+        }
     }
 
     /// Waits for the right to hold a session. A transaction that `holds_elsewhere` goes first,
@@ -131,9 +142,12 @@ impl Pool {
 
     /// The client's last session still has its prepared statements, so it is preferred.
     fn take_idle(&self, client: u64) -> Option<(Session, Instant)> {
+        let defaults_seen = self.defaults.lock().as_ref().map(|(_, seen)| *seen);
         let (mut idle, now) = (self.idle.lock(), clock::now());
         idle.retain(|(session, _)| {
-            now - session.opened < SESSION_LIFETIME && !self.retirement.includes(session.opened)
+            now - session.opened < SESSION_LIFETIME
+                && defaults_seen.is_none_or(|seen| seen <= session.opened)
+                && !self.retirement.includes(session.opened)
         });
         loop {
             let newest = idle.len().checked_sub(1)?;

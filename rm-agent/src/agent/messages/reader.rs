@@ -24,6 +24,7 @@ use crate::{
     agent::{
         limits::{PARKED_OUTAGE_PAUSE, RELAY_IDLE_FACTOR, RELAY_IDLE_LONGEST, RELAY_PAUSE},
         phase_two::run_handler_within,
+        resource::Resource,
     },
     clock,
     engine::{
@@ -40,6 +41,7 @@ use crate::{
 pub(in crate::agent) struct Reader {
     pub(in crate::agent) subscription: String,
     pub(in crate::agent) broker: Broker,
+    pub(in crate::agent) database: Arc<Resource>,
     pub(in crate::agent) receive: Arc<dyn Receive>,
     pub(in crate::agent) tables: Arc<dyn MessageTables>,
     /// Limits the number of ordering keys whose messages are handled concurrently.
@@ -65,6 +67,7 @@ impl Reader {
         let candidate = LeaseCandidate::new(&agent, Some(&self.subscription));
         let mut lease = Lease::new(Arc::clone(&self.tables), candidate);
         let work = async {
+            self.database.until_judged().await;
             loop {
                 self.until_lease_is(true, &mut lease).await;
                 tokio::select! {
@@ -83,12 +86,16 @@ impl Reader {
     }
 
     async fn until_lease_is(&self, held: bool, lease: &mut Lease) {
-        while lease
-            .try_hold()
-            .await
-            .inspect_err(|reason| self.warn(reason))
-            != Ok(held)
-        {
+        let mut holds = async || {
+            if self.database.is_copy() {
+                return Ok(false);
+            }
+            lease
+                .try_hold()
+                .await
+                .inspect_err(|reason| self.warn(reason))
+        };
+        while holds().await != Ok(held) {
             sleep(RELAY_PAUSE).await;
         }
     }

@@ -189,6 +189,9 @@ impl Relay {
     }
 
     async fn ready(&mut self) -> Result<(), BoxError> {
+        if self.database.is_copy() {
+            return Err("this database may be a copy, so its messages are not sent".into());
+        }
         self.check_delete().await?;
         self.transport.ready(&mut self.lease).await
     }

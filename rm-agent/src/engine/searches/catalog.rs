@@ -23,6 +23,7 @@ use crate::{
             Syntax,
             search::{Column, Event, Mentions, Relation, Sort},
         },
+        postgres::skim::Words,
         statement::TableName,
     },
     clock, limits,
@@ -44,6 +45,8 @@ pub(super) struct Object {
     /// The names under which its rows are recorded.
     pub(super) recorded_as: Vec<String>,
     pub(super) reads: Vec<Mentions>,
+    /// It is a routine whose own text sends a notification.
+    pub(super) notifies: bool,
     pub(super) triggers: Vec<(Event, Mentions)>,
     /// Each column in lowercase, and what an update of it changes.
     pub(super) cascades: Vec<(String, Mentions)>,
@@ -117,7 +120,11 @@ impl Object {
                 "delete" => add_trigger(Event::Delete),
                 "cascade" => (object.cascades)
                     .push((second.to_lowercase(), Mentions::in_trigger(&first, syntax))),
-                _ if is_known => object.reads.push(Mentions::in_body(&first, syntax)),
+                _ if is_known => {
+                    let words = (syntax == Syntax::Postgres).then(|| Words::of(&first));
+                    object.notifies |= words.flatten().is_some_and(|it| it.body.effects.notifies);
+                    object.reads.push(Mentions::in_body(&first, syntax));
+                }
                 _ => object.reads.push(Mentions::opaque()),
             }
         }

@@ -7,7 +7,7 @@ use std::{
     time::Instant,
 };
 
-use super::{AtPool, Dialect, Name, Role, catalog::Object};
+use super::{AtPool, Dialect, Name, Role, catalog::Object, notifiers};
 use crate::{
     at::{
         access::search::{Change, Event, Mentions, Relation, Scan, Search, Sought},
@@ -50,6 +50,8 @@ pub(crate) struct Plan {
     /// A routine, a trigger or a cascade may have effects even if it finds no row.
     pub(super) has_hidden_effects: bool,
     pub(crate) is_repeatable: bool,
+    /// The routines in its text or its views that may send a notification, by themselves or through others.
+    pub(crate) notifiers: Vec<String>,
     /// Row locks cover its only scan, whether it finds its rows or not, because it names them by key.
     pub(super) is_covered_by_locks: bool,
 }
@@ -103,7 +105,7 @@ impl Plan {
 
 pub(super) type PlanKey = (Role, bool, Arc<str>);
 
-type Objects = HashMap<Name, Arc<Object>>;
+pub(super) type Objects = HashMap<Name, Arc<Object>>;
 
 fn unqualified(table: &str) -> Name {
     let (schema, name) = (None, table.to_owned());
@@ -285,6 +287,7 @@ impl<DB: Dialect> AtPool<DB> {
             target: (mentions.written.first())
                 .and_then(|it| objects.get(&unqualified(&it.0)).cloned()),
             has_hidden_effects: reach.has_hidden_effects,
+            notifiers: notifiers::of(&search, &objects),
             events: reach.events,
             described: OnceLock::new(),
             relations: search.tables().filter_map(relation).collect(),

@@ -55,6 +55,14 @@ impl<DB: Dialect> AtConnection<DB> {
             None => self.end_locally().await,
             Some(mut branch) => {
                 let finished = self.finish_branch(&mut branch).await;
+                if finished.is_ok()
+                    && branch.ending == Ending::Recorded
+                    && DB::keeps_modes(&mut self.pooled)
+                {
+                    self.pooled.mark_dirty();
+                    // The connection is closed if this fails.
+                    let _ = self.pooled.roll_back().await;
+                }
                 finished.inspect_err(|error| branch.note_failure(&self.pool, error))
             }
         };

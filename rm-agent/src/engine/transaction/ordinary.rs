@@ -13,6 +13,7 @@
 //! The methods that call each other return boxed futures. Otherwise their stack frames would add up to
 //! more than a thread has in a debug build.
 
+mod script;
 pub(crate) mod text;
 
 use futures_util::{StreamExt as _, future::BoxFuture, stream};
@@ -101,7 +102,7 @@ impl<DB: Dialect> AtConnection<DB> {
                 Text::Pieces {
                     pieces,
                     is_atomic: false,
-                } => return self.run_each(pieces).await.map(replay::<DB>),
+                } => return self.run_script(pieces).await.map(replay::<DB>),
                 Text::Pieces { .. } => Verb::Rows,
                 Text::Whole(Verb::Rows) if self.is_plain_read(&statement).await => {
                     return Box::pin(self.read_alone(statement)).await;
@@ -166,7 +167,7 @@ impl<DB: Dialect> AtConnection<DB> {
         Box::pin(async move {
             let verb = match Text::of(&statement) {
                 Text::Pieces { pieces, .. } => {
-                    return self.run_each(pieces).await.map(replay::<DB>);
+                    return self.run_script(pieces).await.map(replay::<DB>);
                 }
                 Text::Whole(verb) => verb,
             };

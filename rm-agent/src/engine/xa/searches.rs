@@ -25,6 +25,8 @@ pub(super) struct Searches {
     view: View,
     /// The database has said that each statement gets a new snapshot.
     sees_latest_rows: bool,
+    /// A statement may have sent a notification, so the branch must not commit as if it had only read.
+    pub(super) may_have_notified: bool,
 }
 
 /// A snapshot that may lack some of the rows which a statement seeks.
@@ -48,6 +50,7 @@ impl Searches {
             ..statement.search_text()
         };
         let plan = pool.search_plan(text).await;
+        self.may_have_notified |= !plan.notifiers.is_empty();
         let mut footprint = plan.footprint(&statement.values());
         let missed = self.stale_reads.note(&footprint, &searcher);
         pool.check_stale_reads(missed, &searcher).await?;

@@ -196,7 +196,9 @@ impl<DB: Concurrent> XaConnection<DB> {
     async fn end(&mut self) -> Result<(), sqlx::Error> {
         self.resume().await?;
         if let Some(xid) = self.xid()
-            && (self.has_written || DB::has_written(&mut self.pooled).await?)
+            && (self.has_written
+                || self.searches.may_have_notified
+                || DB::has_written(&mut self.pooled).await?)
             && let Some(branch) = self.branch.take()
         {
             let locks = RowLocks::default();

@@ -183,6 +183,7 @@ impl AtConnection {
     pub(in crate::mariadb) fn before_command(&mut self, statement: &Statement, verb: Verb) {
         let (sql, session) = (statement.sql.as_str(), self.pooled.session());
         session.checked = None;
+        session.has_modes |= verb == Verb::Command && mentions(sql, &["isolation", "read"]);
         session.is_manual |= begins_with(sql, &["LOCK", "XA"])
             || verb == Verb::Command && mentions(sql, &["autocommit"]);
         let branch = self.own_branch();

@@ -101,3 +101,33 @@ async fn setting_changed_on_acquired_connection_is_detected() {
         assert!(error.to_string().contains("foreign_key_checks"), "{error}");
     }
 }
+
+#[tokio::test]
+async fn modes_of_a_transaction_end_with_its_commit() {
+    let f = one_connection().await;
+    let mut uncommitted = <sqlx::MySqlConnection as sqlx::Connection>::connect(&f.url)
+        .await
+        .expect("connects");
+    let insert = uncommitted.execute("BEGIN; INSERT INTO t VALUES (2, 0)");
+    insert.await.expect("inserts");
+    let count = "SELECT count(*) FROM t";
+    for begin in [
+        "START TRANSACTION READ ONLY",
+        "SET TRANSACTION ISOLATION LEVEL READ UNCOMMITTED; BEGIN",
+    ] {
+        crate::local(async {
+            let mut tx = f.pool.begin_with(begin).await.expect("begins");
+            tx.execute(count).await.expect("reads");
+            tx.commit().await.expect("commits");
+            let mut connection = f.pool.acquire().await.expect("connects");
+            for script in ["DO 0".to_owned(), format!("{begin}; {count}; COMMIT")] {
+                let ran = connection.execute(AssertSqlSafe(script));
+                ran.await.expect("runs");
+                let rows = sqlx::query_scalar::<_, i64>(count).fetch_one(&mut *connection);
+                assert_eq!(rows.await.expect("counts"), 1, "{begin}");
+                connection.execute(UPDATE).await.expect(begin);
+            }
+        })
+        .await;
+    }
+}

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use super::{INSTALL_CAPTURE, Planning, catalog_error};
+use super::{INSTALL_CAPTURE, Planner, Planning, catalog_error};
 use crate::{
     at::{
         postgres::{
@@ -26,6 +26,24 @@ pub(super) const AFTER_DECISION: &str = "do this after the global transaction; t
 
 pub(super) fn notifies(used: &str) -> bool {
     matches!(used, "NOTIFY" | "pg_notify")
+}
+
+impl Planner {
+    /// The refusal of a statement that a proxy's client runs under an XID, if one of its functions notifies.
+    pub(in crate::postgres) fn refuse_notifiers(&self, functions: &[String]) -> Result<(), Error> {
+        let allowed = &self.shared.allowed.functions;
+        let Some(name) = functions.iter().find(|name| !allowed.contains(*name)) else {
+            return Ok(());
+        };
+        Err(Error::Statement {
+            part: format!(
+                "it calls the function {name}, which uses NOTIFY, and that cannot be undone"
+            ),
+            advice: format!(
+                "if no listener acts on the transaction's rows, pass `--allow-function {name}`; otherwise {AFTER_DECISION}"
+            ),
+        })
+    }
 }
 
 impl Planning<'_> {

@@ -2,6 +2,7 @@
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
+use accede_proto::Xid;
 use bytes::Bytes;
 use sqlx::Postgres;
 
@@ -84,6 +85,19 @@ impl Sent<'_> {
             role: Some(role),
             follows_cascades: true,
         })
+    }
+}
+
+impl Proxied {
+    pub(super) fn refuse_notifiers(
+        &self,
+        xid: Option<Xid>,
+        plan: Option<&Plan>,
+    ) -> Result<(), Error> {
+        let notifiers = plan
+            .filter(|_| xid.is_some())
+            .map(|plan| &plan.notifiers[..]);
+        (self.pool.planner()).refuse_notifiers(notifiers.unwrap_or_default())
     }
 }
 

@@ -181,3 +181,24 @@ async fn write_needs_no_privilege_beyond_its_own() {
     let written = f.numbers("TABLE audit UNION ALL TABLE feedback ORDER BY 1");
     assert_eq!(written.await, [1, 2]);
 }
+
+#[tokio::test]
+async fn statements_of_a_script_share_an_implicit_transaction() {
+    let f = Fixture::new(STOCK).await;
+    let set = |count| format!("UPDATE stock SET count = {count} WHERE product = 1");
+    for (script, expected) in [
+        (format!("{}; SELECT 1 / 0; COMMIT", set(1)), 10),
+        (format!("{}; COMMIT; {}; SELECT 1 / 0", set(2), set(3)), 2),
+        (format!("{}; BEGIN; {}; ROLLBACK", set(4), set(5)), 2),
+        (format!("BEGIN; {}; ROLLBACK; {}", set(6), set(7)), 7),
+    ] {
+        let ran = local(sqlx::raw_sql(sqlx::AssertSqlSafe(script.clone())).execute(&f.pool)).await;
+        assert_eq!(ran.is_err(), script.contains("1 / 0"), "{script}: {ran:?}");
+        let count = sqlx::query_scalar::<_, i64>("SELECT count::int8 FROM stock WHERE product = 1");
+        assert_eq!(
+            count.fetch_one(f.pool.plain()).await.expect("reads"),
+            expected,
+            "{script}"
+        );
+    }
+}

@@ -177,6 +177,8 @@ impl<'a> Host for ModelHost<'a> {
 
     fn note_simple_read(&self, _: u64, _: u32) {}
 
+    fn note_defaults(&self, _: &str) {}
+
     fn set_cancel_key(&mut self, _: &[u8]) {}
 
     async fn exchange(

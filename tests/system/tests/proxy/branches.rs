@@ -439,6 +439,34 @@ async fn write_that_fires_a_notify_trigger_is_refused_unless_the_trigger_is_allo
 }
 
 #[tokio::test]
+async fn function_that_notifies_is_refused_unless_it_is_allowed() -> Result<()> {
+    let f = Fixture::new().await?;
+    let functions = "CREATE FUNCTION tell() RETURNS int LANGUAGE plpgsql AS 'BEGIN PERFORM pg_notify(''a'', ''b''); RETURN 1; END';
+                     CREATE FUNCTION announce() RETURNS int LANGUAGE sql AS 'SELECT tell()';
+                     CREATE VIEW news AS SELECT announce()";
+    f.client().await?.ok(&[functions]).await?;
+    let (strict, lenient) = (
+        f.proxy(&[]).await?,
+        f.proxy(&["--allow-function", "announce"]).await?,
+    );
+    for call in [
+        "SELECT announce()",
+        "TABLE news",
+        "UPDATE stock SET count = announce() WHERE product = 1",
+    ] {
+        let mut client = strict.client_in(f.begin().await?).await?;
+        assert_eq!(client.run(call).await?, "error 0A000, idle", "{call}");
+        let advice = format!("{} {}", client.error, client.hint);
+        assert!(advice.contains("`--allow-function announce`"), "{advice}");
+        strict.marked_client().await?.ok(&[call]).await?;
+        let xid = f.begin().await?;
+        lenient.client_in(xid).await?.ok(&[call]).await?;
+        f.roll_back(xid).await?;
+    }
+    Ok(())
+}
+
+#[tokio::test]
 async fn multi_statement_query_may_set_the_isolation_level_before_writing() -> Result<()> {
     let f = Fixture::new().await?;
     let (proxy, xid) = (f.proxy(&[]).await?, f.begin().await?);

@@ -1,5 +1,7 @@
 //! Tests that a copy of a database gets no orders, and that its successor does.
 
+mod broker;
+
 use accede_proto::{Xid, v1::Status};
 use accede_rm_agent::schema;
 use accede_test_servers::{

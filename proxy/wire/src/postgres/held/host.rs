@@ -56,6 +56,9 @@ pub trait Host: Searches {
     /// Notes a read of this shape, after which at least `pause` cheap ones must run without evidence.
     fn note_simple_read(&self, shape: u64, pause: u32);
 
+    /// Notes the settings that `ALTER ROLE` and `ALTER DATABASE` have given a client which has just logged in.
+    fn note_defaults(&self, defaults: &str);
+
     /// Notes the key with which the client cancels its statements.
     fn set_cancel_key(&mut self, key: &[u8]);
 

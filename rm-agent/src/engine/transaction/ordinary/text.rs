@@ -38,7 +38,11 @@ pub(crate) enum Verb {
 }
 
 impl Verb {
-    fn of<DB: Dialect>(sql: &str) -> Self {
+    pub(super) fn controls_transaction(self) -> bool {
+        matches!(self, Self::Begin(_) | Self::Commit | Self::Rollback)
+    }
+
+    pub(super) fn of<DB: Dialect>(sql: &str) -> Self {
         let is = |keywords: &[&str]| begins_with(sql, keywords);
         if is(&["CALL", "TRUNCATE"]) && DB::COMMITS_IMPLICITLY {
             Self::Script
@@ -142,10 +146,8 @@ impl<DB: Dialect> Text<DB> {
                 verb => verb,
             });
         };
-        let controls = |piece: &Statement<DB>| {
-            let verb = Verb::of::<DB>(piece.sql.as_str());
-            matches!(verb, Verb::Begin(_) | Verb::Commit | Verb::Rollback)
-        };
+        let controls =
+            |piece: &Statement<DB>| Verb::of::<DB>(piece.sql.as_str()).controls_transaction();
         let is_atomic = DB::SYNTAX == Syntax::Postgres && !pieces.iter().any(controls);
         Self::Pieces { pieces, is_atomic }
     }

@@ -299,7 +299,7 @@ async fn what_cannot_be_served_is_refused_with_the_reason() -> Result<()> {
         (&[&down, "--mode", "held"], 2, "only --mode at"),
         (&[&down, "--mode", "xa"], 2, "only --mode at"),
         (
-            &[&down.replace("mysql", "postgres"), "--allow-function=f"],
+            &[&down.replace("mysql", "postgres"), "--merge-column=t:c"],
             2,
             "need a mysql:// URL",
         ),

@@ -13,6 +13,11 @@ use crate::{
     },
 };
 
+const DEFAULTS: &str = "SELECT coalesce(pg_catalog.array_agg(s::text ORDER BY s::text), '{}') \
+    FROM pg_catalog.pg_db_role_setting s \
+    WHERE setdatabase IN (0, (SELECT oid FROM pg_catalog.pg_database WHERE datname = pg_catalog.current_database())) \
+      AND setrole IN (0, pg_catalog.quote_ident(session_user)::pg_catalog.regrole::oid)";
+
 impl<H: Host> Connection<'_, H> {
     pub(super) async fn log_in(&mut self, client: Client) -> Step {
         let mut login = Login::new(client);
@@ -59,10 +64,11 @@ impl<H: Host> Connection<'_, H> {
             "SELECT pg_catalog.current_setting('accede.xid', true), \
              pg_catalog.current_setting('{DEFAULT_ISOLATION}'), \
              pg_catalog.current_setting('{DEFAULT_READ_ONLY}'), \
-             pg_catalog.set_config('accede.xid', '', false)"
+             ({DEFAULTS}), pg_catalog.set_config('accede.xid', '', false)"
         ));
         self.sync().await?;
-        if let [xid, level, read_only, _] = &self.batch.row[..] {
+        if let [xid, level, read_only, defaults, _] = &self.batch.row[..] {
+            self.host.note_defaults(defaults);
             self.scope.requires_xid = xid == "required" || self.host.requires_xid();
             let settings = &mut self.settings;
             for (name, value, usual) in [
