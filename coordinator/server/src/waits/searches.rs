@@ -162,8 +162,9 @@ impl Searches {
         outcome.is_searcher_decided = searcher.is_some_and(|xid| view.is_decided(xid));
         must_end |= outcome.is_searcher_decided || stage == Stage::Over;
         let is_overdue = stage != Stage::InTime;
-        let goes_on =
-            |place: &&Place| search.writers.is_empty() || is_overdue && place.is_last_wait;
+        // A search whose queue has moved asks again.
+        let gives_up = is_overdue && !search.outcome.is_overtaken;
+        let goes_on = |place: &&Place| search.writers.is_empty() || gives_up && place.is_last_wait;
         let place = search.place.as_ref().filter(goes_on);
         let has_ended = |writer| {
             let progress = progress_of(writer, &search.resource);

@@ -152,7 +152,8 @@ impl Search {
         if has_verb(&["execute"]) {
             return Self::unknown(syntax);
         }
-        if !has_verb(&VERBS) && !text.is_symbol(0, '(') {
+        let fills_table = starts.iter().any(|&it| text.fills_new_table(it));
+        if !has_verb(&VERBS) && !text.is_symbol(0, '(') && !fills_table {
             return Self::with(Mentions::default(), syntax);
         }
         if syntax == Syntax::Postgres && has_verb(&["do"]) {
@@ -197,7 +198,8 @@ impl Search {
         }
         let has = |words: &[&str]| text.indexes().any(|index| text.is(index, words));
         let is_locking = text.has_pair(&["for", "key", "in"], &["update", "share"]);
-        let takes_locks = is_locking || !mentions.written.is_empty() || has_verb(&["call"]);
+        let takes_locks =
+            is_locking || !mentions.written.is_empty() || has_verb(&["call"]) || fills_table;
         let is_query = starts.len() == 1 && !has_verb(&["declare", "copy", "set", "do"]);
         let selects = text
             .indexes()
@@ -276,6 +278,15 @@ impl Text<'_> {
             schema: schema.flatten(),
             name: self.object_name(place)?,
         })
+    }
+
+    /// Whether the statement at `start` is `CREATE TABLE … AS`, or makes a materialized view, on PostgreSQL.
+    fn fills_new_table(&self, start: usize) -> bool {
+        let mut words = (start..self.tokens.len()).take_while(|&it| !self.is_symbol(it, ';'));
+        self.syntax == Syntax::Postgres
+            && self.is(start, &["create"])
+            && (start + 1..start + 4).any(|it| self.is(it, &["table", "materialized"]))
+            && words.any(|it| self.tokens[it].depth == 0 && self.is(it, &["as"]))
     }
 
     /// The index of the first part of the qualified name that ends at `place`.

@@ -19,12 +19,14 @@ use crate::{
 /// The waits of one statement, over all its runs.
 #[derive(Debug)]
 pub(super) struct Waiting {
-    /// How long they may take together.
+    /// How long they may take together, unless the statement is in a queue that moves.
     patience: Duration,
     /// How long to wait for a coordinator that has been lost.
     outage_limit: Duration,
     /// When the first of them began.
     began: Option<Instant>,
+    /// When a search ahead of it had last written the table.
+    moved: Option<Instant>,
     /// The writers that wait for this transaction.
     pub(super) in_cycle: BTreeSet<Xid>,
 }
@@ -35,6 +37,7 @@ impl Waiting {
             patience,
             outage_limit,
             began: None,
+            moved: None,
             in_cycle: BTreeSet::new(),
         }
     }
@@ -45,8 +48,20 @@ impl Waiting {
 
     /// The limit of the next wait. The transaction's own locks may be in the way of an undo, so none is long.
     fn next_limit(&mut self) -> Duration {
-        let left = self.patience.saturating_sub(self.elapsed());
+        let stalled = self.moved.map(|at| clock::now() - at);
+        let left = self
+            .patience
+            .saturating_sub(stalled.unwrap_or(self.elapsed()));
         left.min(limits::SEARCH_PATIENCE)
+    }
+
+    /// Renews the patience, which is meant to end a deadlock. Otherwise a long queue would go on all at once, and
+    /// roll back in a chain. The client's own timeouts still apply.
+    fn note_move<DB: Dialect>(&mut self, (pool, searcher): (&AtPool<DB>, &Searcher)) {
+        let has_own_timeout = searcher.wait_limit + limits::LOCK_WAIT_MARGIN < pool.lock_wait();
+        if !has_own_timeout || self.elapsed() + self.patience <= searcher.wait_limit {
+            self.moved = Some(clock::now());
+        }
     }
 
     /// Without any, it only asks how far the writers have got.
@@ -114,7 +129,10 @@ impl Waiting {
             .extend(awaited.in_cycle.into_iter().filter_map(Xid::from_u64));
         all.undone.extend(awaited.undone);
         all.rolling_back.extend(awaited.rolling_back);
-        all.is_overtaken |= awaited.is_overtaken;
+        if awaited.is_overtaken {
+            all.is_overtaken = true;
+            self.note_move((pool, searcher));
+        }
         all.follows_ordinary_work |= awaited.follows_ordinary_work;
         all.is_searcher_decided = awaited.is_searcher_decided;
         Ok(awaited.undecided)

@@ -22,6 +22,7 @@ use self::{
     },
     generated::generated_requests_equal_a_direct_connection,
     hidden::{
+        copy_of_a_table_has_the_rows_that_were_hidden,
         later_query_at_read_committed_sees_an_earlier_branch,
         page_cannot_overwrite_a_hidden_change,
         query_is_refused_if_its_snapshot_lacks_an_earlier_branch,
@@ -29,6 +30,7 @@ use self::{
         search_for_its_own_prepared_rows_is_refused, search_waits_for_what_a_cascade_has_changed,
     },
     numbers::{
+        long_queue_does_not_roll_back_in_a_chain,
         query_with_a_fixed_snapshot_leaves_the_wait_to_the_commit,
         requests_that_wait_for_one_writer_take_different_numbers,
     },
@@ -166,6 +168,7 @@ macro_rules! on_server {
             requests_that_insert_and_then_count_both_commit
             generated_requests_equal_a_direct_connection
             requests_that_wait_for_one_writer_take_different_numbers
+            long_queue_does_not_roll_back_in_a_chain
             query_with_a_fixed_snapshot_leaves_the_wait_to_the_commit
             $own_test
         );
@@ -209,6 +212,7 @@ on_server!(xa, super::Server::Xa;
     query_is_refused_if_its_snapshot_lacks_an_earlier_branch
     report_may_read_an_old_snapshot_but_not_write_afterward
     later_query_at_read_committed_sees_an_earlier_branch
+    copy_of_a_table_has_the_rows_that_were_hidden
     page_cannot_overwrite_a_hidden_change
     search_waits_for_what_a_cascade_has_changed
 );

@@ -215,3 +215,25 @@ pub(super) async fn report_may_read_an_old_snapshot_but_not_write_afterward(
     }
     Ok(())
 }
+
+pub(super) async fn copy_of_a_table_has_the_rows_that_were_hidden(server: Server) -> Result<()> {
+    let shop = Shop::new(server, TABLES).await?;
+    for route in [0, 1] {
+        let program = [
+            step(
+                &format!("CREATE TABLE copy{route} AS SELECT * FROM ledger"),
+                &[],
+            ),
+            step(
+                &format!("SELECT count(*) FROM copy{route} WHERE id = {route}"),
+                &[],
+            ),
+        ];
+        let insert = format!("INSERT INTO ledger VALUES ({route}, 0)");
+        assert_eq!(
+            run_beside(&shop, (route, None), &insert, &program).await??[1],
+            [1]
+        );
+    }
+    Ok(())
+}

@@ -6,6 +6,7 @@ use accede_proto::{Xid, v1::Status};
 use accede_rm_agent::limits::SEARCH_PATIENCE;
 use accede_tests::clock;
 use anyhow::Result;
+use futures_util::future::try_join_all;
 
 use super::{
     shop::{Route, Server, Shop, Step, Style, step},
@@ -95,5 +96,46 @@ pub(super) async fn query_with_a_fixed_snapshot_leaves_the_wait_to_the_commit(
     for xid in [second, third] {
         assert_eq!(shop.commit(xid).await?, Status::RolledBack);
     }
+    Ok(())
+}
+
+/// The last request waits for longer than a search's patience, but no writer takes that long.
+pub(super) async fn long_queue_does_not_roll_back_in_a_chain(server: Server) -> Result<()> {
+    const PAYMENT: Duration = Duration::from_millis(200);
+    let shop = Shop::new(server, TABLES).await?;
+    let first = undecided(
+        &shop,
+        &shop.routes[0],
+        &["INSERT INTO invoice VALUES (0, 0)"],
+    )
+    .await?;
+    let began = clock::now();
+    let request = async |id: u32| {
+        tokio::time::sleep(id * Duration::from_millis(20)).await;
+        let (xid, route) = (shop.begin().await?, &shop.routes[id as usize % 2]);
+        let taken = take(route, xid, Style::ALL[0], (id.into(), &[])).await;
+        let written = clock::now();
+        tokio::time::sleep(PAYMENT).await;
+        let is_declined = id.is_multiple_of(3);
+        let has_failed =
+            taken.is_err() || !is_declined && shop.commit(xid).await? != Status::Committed;
+        if taken.is_err() || is_declined {
+            shop.roll_back(xid).await?;
+        }
+        anyhow::Ok(([written, clock::now()], has_failed))
+    };
+    let decision = async {
+        shop.until_awaited(first).await?;
+        shop.commit(first).await
+    };
+    let (requests, _) = tokio::try_join!(try_join_all((1..=12).map(request)), decision)?;
+
+    // On a busy machine, one step may have taken too long.
+    let mut times = Vec::from_iter(requests.iter().flat_map(|it| it.0).chain([began]));
+    times.sort();
+    let was_slow = times
+        .windows(2)
+        .any(|it| it[1] - it[0] >= SEARCH_PATIENCE / 2);
+    assert!(was_slow || requests.iter().all(|it| !it.1), "{requests:?}");
     Ok(())
 }

@@ -264,7 +264,9 @@ impl Database {
         };
         let direct = Route::wire(&url)?;
         match &direct {
-            Route::SqliteFile(pool) => drop(pool.execute(AssertSqlSafe(tables)).await?),
+            Route::SqliteFile(pool) => {
+                pool.execute(AssertSqlSafe(tables)).await?;
+            }
             _ => drop(query(&url, tables).await?),
         }
         Ok(Self {

@@ -17,7 +17,10 @@ use crate::{
     ErrorResponse, Scope,
     postgres::{
         codes,
-        held::{Access, Bound, Host, Isolation, Kind, Part, SearchWait, Sql},
+        held::{
+            Access, Bound, Host, Isolation, Kind, Part, SearchWait, Sql,
+            settings::DEFAULT_ISOLATION,
+        },
         message,
     },
 };
@@ -66,7 +69,7 @@ impl<H: Host> Connection<'_, H> {
         ends_batch: bool,
     ) -> Step {
         self.batch.search = Search::default();
-        let has_rows = matches!(sql.access, Access::Read | Access::Call | Access::Write);
+        let has_rows = sql.access > Access::None;
         let is_relayed = self.scope.open_xid().map(Place::Peer) == Some(self.servers.current);
         if !has_rows || !self.options.reads_wait || is_relayed {
             return Ok(());
@@ -198,8 +201,10 @@ impl<H: Host> Connection<'_, H> {
             return Ok(());
         }
         let (mut limit, mut statement_limit) = (self.options.lock_wait, None);
+        let settings = &self.settings;
+        let may_have_new_level = settings.is_stale && settings.names.contains(DEFAULT_ISOLATION);
         // Otherwise any statement would take the snapshot.
-        if self.sees_latest_rows() {
+        if self.sees_latest_rows() && !may_have_new_level {
             let [lock_limit, own] = self.read_timeouts().await?;
             let takes_locks = sql.is_write() || sql.effects.locks_rows;
             let applies = |it: &Duration| {
