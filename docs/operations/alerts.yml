@@ -252,8 +252,16 @@ groups:
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "Many requests are waiting for row locks."
+          summary: "Many requests are waiting."
           action: "accede tx list --status active --older-than 30s, then accede tx why XID"
+          console: /console/locks
+      - alert: AccedeLongWait
+        expr: accede_wait_longest_seconds > 30
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "Requests have been blocked for over 30 seconds."
+          action: "find the blocking XID with accede lock list --waited-for, then accede tx why XID"
           console: /console/locks
       - alert: AccedeTimeOuts
         expr: sum without (reason) (rate(accede_rolled_back_total{reason=~"timed_out|lease_ended"}[10m])) > 0.1

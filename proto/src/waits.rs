@@ -13,11 +13,14 @@ pub const QUEUED: &str = "in a queue";
 /// has no process id.
 pub const SEARCHING: &str = "in a search";
 
+/// The `state` of a `DatabaseSession` that waits for one of a pool's connections. It has no process id.
+pub const AT_POOL: &str = "at a pool";
+
 /// Whether a `DatabaseSession` with this `state` waits or is awaited at the coordinator, and not in its
 /// database.
 #[must_use]
 pub fn is_at_coordinator(state: &str) -> bool {
-    [QUEUED, SEARCHING].contains(&state)
+    [QUEUED, SEARCHING, AT_POOL].contains(&state)
 }
 
 /// The `kind` of a `PhaseTwoProblem` whose `reason` says what a running undo is waiting for.

@@ -226,8 +226,11 @@ Example:
     Rollback {
         /// The transaction id: 16 hex digits.
         xid: Xid,
+        /// The operator name to record.
+        #[arg(long, value_name = "WHO", default_value_t = user(), value_parser = not_blank)]
+        by: String,
         /// The reason to record.
-        #[arg(long, value_name = "TEXT", default_value = "requested manually", value_parser = not_blank)]
+        #[arg(long, value_name = "TEXT", default_value = "no reason given", value_parser = not_blank)]
         reason: String,
         /// Return only once every branch is undone, and fail if that takes longer than this.
         #[arg(long, value_name = "DURATION", num_args = 0..=1, require_equals = true,

@@ -49,8 +49,11 @@ pub(crate) async fn run(
     output: Output,
 ) -> Result<(), Failure> {
     let (by, reason) = args.record(verb)?;
-    let resource = args.resource.as_deref().unwrap_or_default();
-    let selection = Selection::find(client, verb, resource, u64::MAX).await;
+    let filter = Search {
+        resource: args.resource.clone().unwrap_or_default(),
+        ..Search::default()
+    };
+    let selection = Selection::find(client, verb, filter, u64::MAX).await;
     let selection = selection.map_err(|status| client.failure(&status))?;
     let description = selection.describe().join("\n");
     if !selection.branches.is_empty() {
@@ -75,6 +78,8 @@ pub(crate) async fn run(
         "verb": view::verb_word(verb),
         "transactions": bulk::transactions(&repaired.branches),
         "repaired": branches.collect::<Vec<_>>(),
+        "stuck_again": repaired.stuck_again,
+        "pending": repaired.pending,
         "no_longer_stuck": repaired.no_longer_stuck,
         "not_applicable": selection.unsuited,
     });

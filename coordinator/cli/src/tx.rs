@@ -73,7 +73,13 @@ pub(crate) async fn run(tx: Tx, mut client: Coordinator, output: Output) -> Resu
         Tx::Repair(args) => repair(args, client, output).await,
         Tx::Begin(args) => tx_control::begin(args, client, output).await,
         Tx::Commit { xid } => tx_control::commit(xid, client, output).await,
-        Tx::Rollback { xid, reason, wait } => {
+        Tx::Rollback {
+            xid,
+            by,
+            reason,
+            wait,
+        } => {
+            let reason = accede_explain::words::manual_rollback(&by, &reason);
             tx_control::roll_back(xid, reason, wait, client, output).await
         }
     }
@@ -147,13 +153,18 @@ async fn detail(
     let xid = named.xid(client).await?.as_u64();
     let request = GetTransactionRequest { xid };
     let answer = client.operator.get_transaction(request).await;
-    let detail = answer.map_err(|status| client.failure(&status))?;
+    let mut detail = answer
+        .map_err(|status| client.failure(&status))?
+        .into_inner();
+    if let Some(waits) = &mut detail.database_waits {
+        accede_explain::waits::name_rows(waits, accede_rm_agent::describe_row_lock);
+    }
     // The timeline has the details too, but without a read barrier.
     let timeline = InsightClient::new(client.connection.clone())
         .get_timeline(request)
         .await;
     let begun_by = timeline.map(|timeline| timeline.into_inner().client);
-    Ok((detail.into_inner(), begun_by.unwrap_or_default()))
+    Ok((detail, begun_by.unwrap_or_default()))
 }
 
 async fn repair(args: Repair, mut client: Coordinator, output: Output) -> Result<(), Failure> {

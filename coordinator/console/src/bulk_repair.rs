@@ -2,10 +2,10 @@
 
 pub(crate) mod messages;
 
-use std::hash::{DefaultHasher, Hash as _, Hasher as _};
+use std::hash::{DefaultHasher, Hash, Hasher as _};
 
 use accede_explain::{
-    bulk::{Answer, Calls, Selection},
+    bulk::{Answer, Calls, Repaired, Selection},
     text, words,
 };
 use accede_proto::v1::{
@@ -20,14 +20,16 @@ use tonic::Status;
 
 use crate::{
     frame::{Page, STUCK},
-    pages::Rights,
-    parts::user,
+    limits::PAGE_ROWS,
+    pages::{Rights, minimum_age},
+    parts::{self, user},
     repair::{operator_name, record_fields, verb_of},
+    submissions::{Outcome, submit},
     visit::{self, Visit},
 };
 
 const TITLE: &str = "Repair in bulk";
-const ADDRESS: &str = "/console/repairs";
+pub(crate) const ADDRESS: &str = "/console/repairs";
 const VERBS: [RepairVerb; 4] = [
     RepairVerb::Retry,
     RepairVerb::Apply,
@@ -61,6 +63,9 @@ impl Calls for Visit {
 #[serde(default)]
 struct RepairForm {
     resource: String,
+    name: String,
+    #[serde(rename = "older-than")]
+    older_than: String,
     verb: String,
     /// The highest XID among the branches that the operator saw. Together with `fingerprint`, it
     /// identifies those branches, whose full list would not fit in a form.
@@ -82,49 +87,49 @@ impl RepairForm {
     }
 
     async fn select(&self, visit: &Visit, through: u64) -> Answer<Selection> {
-        Selection::find(visit, self.verb()?, &self.resource, through).await
+        let filter = Search {
+            resource: self.resource.trim().to_owned(),
+            name: self.name.trim().to_owned(),
+            older_than_ms: minimum_age(&self.older_than).map_err(Status::invalid_argument)?,
+            ..Search::default()
+        };
+        Selection::find(visit, self.verb()?, filter, through).await
     }
 }
 
-fn fingerprint(branches: &[(u64, u32)]) -> u64 {
+fn fingerprint(selection: impl Hash) -> u64 {
     let mut hasher = DefaultHasher::new();
-    branches.hash(&mut hasher);
+    selection.hash(&mut hasher);
     hasher.finish()
 }
 
-/// Renders the link from a list of stuck transactions to this page.
-pub(crate) fn link(resource: &str) -> Html {
-    let query = serde_urlencoded::to_string([("resource", resource)]).unwrap_or_default();
+/// Renders the link from a list of stuck transactions, which has these filters, to this page.
+pub(crate) fn link(filters: [(&str, &str); 3]) -> Html {
+    let query = serde_urlencoded::to_string(filters).unwrap_or_default();
     html! { a href={ (ADDRESS) "?" (query) } { (TITLE) } }
 }
 
-/// The kind of bulk repair, with the body of the confirmation form if one was submitted.
-enum Step<'a> {
-    Branches(Option<&'a str>),
-    Messages(Option<&'a str>),
-}
-
 pub(crate) async fn preview(visit: Visit) -> Response {
-    answer(&visit, Step::Branches(None)).await
+    show(&visit, confirmation_page).await
 }
 
 pub(crate) async fn repair(visit: Visit, body: String) -> Response {
-    answer(&visit, Step::Branches(Some(&body))).await
+    let back = format!("{ADDRESS}?{body}");
+    submit(&visit, (&body, &back), execute(visit.clone(), body.clone())).await
 }
 
-async fn answer(visit: &Visit, step: Step<'_>) -> Response {
+/// Responds with a page that asks for confirmation.
+async fn show(visit: &Visit, page: impl AsyncFnOnce(&Visit, &Viewer) -> Answer<Page>) -> Response {
     let viewer = match visit.viewer().await {
         Ok(viewer) => viewer,
         Err(refusal) => return Page::refused(visit, &refusal).render(visit, None),
     };
-    let page = match step {
-        _ if !viewer.may_operate => Err(Status::permission_denied(
+    let page = if viewer.may_operate {
+        page(visit, &viewer).await
+    } else {
+        Err(Status::permission_denied(
             "Repairs require the operate role.",
-        )),
-        Step::Branches(Some(body)) => execute(visit, &viewer, body).await,
-        Step::Branches(None) => confirmation_page(visit, &viewer).await,
-        Step::Messages(Some(body)) => messages::execute(visit, &viewer, body).await,
-        Step::Messages(None) => messages::confirmation_page(visit, &viewer).await,
+        ))
     };
     let page = page.unwrap_or_else(|refusal| Page::refused(visit, &refusal));
     // Disable live updates, because rendering this page reads every stuck transaction.
@@ -135,77 +140,105 @@ async fn answer(visit: &Visit, step: Step<'_>) -> Response {
     .render(visit, Some(&viewer))
 }
 
+/// What an operator confirms.
+struct Confirmation {
+    through: u64,
+    fingerprint: u64,
+    label: String,
+}
+
+/// One form has both the filters and the confirmation, so that a filter which has not been counted is noticed.
+fn form(
+    address: &str,
+    filters: &Html,
+    selected: &Html,
+    (confirmation, viewer): (Option<Confirmation>, &Viewer),
+) -> Html {
+    html! {
+        section #selection { form method="post" action=(address) {
+            .fields { (filters) button formmethod="get" formnovalidate { "Count" } }
+            (selected)
+            @if let Some(Confirmation { through, fingerprint, label }) = confirmation {
+                input type="hidden" name="through" value=(through);
+                input type="hidden" name="fingerprint" value=(fingerprint);
+                .fields { (record_fields(Rights::of(viewer))) button { "Confirm: " (label) } }
+            }
+        } }
+    }
+}
+
 async fn confirmation_page(visit: &Visit, viewer: &Viewer) -> Answer<Page> {
     let submitted: RepairForm = visit::form(visit.request.uri.query().unwrap_or_default())?;
     let (selection, verb) = (submitted.select(visit, u64::MAX).await?, submitted.verb()?);
-    let body = html! {
-        h1 #title { (TITLE) }
-        section #filters { form.fields action=(ADDRESS) {
-            label { "Repair" select name="verb" { @for one in VERBS {
-                option selected[one == verb] { (words::verb_word(one)) }
-            } } }
-            label.wide { "Only on this resource" input name="resource" value=(submitted.resource); }
-            button { "Count" }
-        } }
-        section #selection {
-            @for line in selection.describe() { p.why { (user(&line)) } }
-            @if let Some((through, _)) = selection.branches.last() {
-                form.fields method="post" action=(ADDRESS) {
-                    input type="hidden" name="verb" value=(words::verb_word(verb));
-                    input type="hidden" name="resource" value=(submitted.resource);
-                    input type="hidden" name="through" value=(through);
-                    input type="hidden" name="fingerprint" value=(fingerprint(&selection.branches));
-                    (record_fields(Rights::of(viewer)))
-                    button {
-                        "Confirm: " (words::verb_word(verb)) " "
-                        (text::count(selection.branches.len() as u64, "branch"))
-                    }
-                }
-            }
+    let filters = html! {
+        label { "Repair" select name="verb" { @for one in VERBS {
+            option selected[one == verb] { (words::verb_word(one)) }
+        } } }
+        label { "Name or message key" input name="name" value=(submitted.name); }
+        label { "Only on this resource" input name="resource" value=(submitted.resource); }
+        label { "Older than" input name="older-than" value=(submitted.older_than) placeholder="30s"; }
+    };
+    let (listed, more) = selection
+        .transactions
+        .split_at(selection.transactions.len().min(PAGE_ROWS as usize));
+    let selected = html! {
+        @for line in selection.describe() { p.why { (parts::sentence(&line)) } }
+        ul {
+            @for (xid, name) in listed { li { (parts::xid(*xid)) " " (user(name)) } }
+            @if !more.is_empty() { li { "and " (text::count(more.len() as u64, "more transaction")) } }
         }
     };
+    let confirmation = selection.branches.last().map(|&(through, _)| Confirmation {
+        through,
+        fingerprint: fingerprint(selection.identity()),
+        label: format!(
+            "{} {}",
+            words::verb_word(verb),
+            text::count(selection.branches.len() as u64, "branch")
+        ),
+    });
+    let body = html! { h1 #title { (TITLE) } (form(ADDRESS, &filters, &selected, (confirmation, viewer))) };
     Ok(Page::without_updates(TITLE, body))
 }
 
-async fn execute(visit: &Visit, viewer: &Viewer, body: &str) -> Answer<Page> {
-    let submitted: RepairForm = visit::form(body)?;
-    let selection = submitted.select(visit, submitted.through).await?;
-    is_confirmed(&selection.branches, submitted.fingerprint)?;
-    let by = operator_name(viewer, &submitted.by);
-    let repaired = selection.repair(visit, &by, submitted.reason.trim()).await;
-    Ok(result(
-        visit,
-        &repaired.describe(submitted.verb()?),
-        repaired.stopped.as_ref(),
-    ))
+async fn execute(visit: Visit, body: String) -> Answer<Outcome> {
+    let submitted: RepairForm = visit::form(&body)?;
+    let selection = submitted.select(&visit, submitted.through).await?;
+    is_confirmed(fingerprint(selection.identity()), submitted.fingerprint)?;
+    let by = operator_name(&visit.viewer().await?, &submitted.by);
+    let repaired = selection.repair(&visit, &by, submitted.reason.trim()).await;
+    result(&visit, &repaired.describe(submitted.verb()?), repaired)
 }
 
-fn is_confirmed(branches: &[(u64, u32)], confirmed: u64) -> Answer<()> {
-    if fingerprint(branches) == confirmed {
+fn is_confirmed(fingerprint: u64, confirmed: u64) -> Answer<()> {
+    if fingerprint == confirmed {
         Ok(())
     } else {
         Err(Status::failed_precondition(
-            "The stuck branches are no longer those that you confirmed. Go back and count them again.",
+            "The fields or the stuck branches are no longer those that were counted. Go back and count them again.",
         ))
     }
 }
 
-fn result(visit: &Visit, done: &str, stopped: Option<&Status>) -> Page {
-    visit.console.render_cache.forget();
+fn result(visit: &Visit, done: &str, repaired: Repaired) -> Answer<Outcome> {
+    let stopped = match repaired.stopped {
+        Some(refusal) if repaired.branches.is_empty() => return Err(refusal),
+        stopped => stopped,
+    };
     let body = html! {
         h1 #title { (TITLE) }
-        section #result.alarm[stopped.is_some()] {
-            p.why { (done) "." }
-            @if let Some(refusal) = stopped {
+        section #result.alarm[stopped.is_some() || repaired.stuck_again > 0] {
+            p.why { (parts::sentence(done)) "." }
+            @if let Some(refusal) = &stopped {
                 p.why { "Then the repair stopped: " (user(refusal.message())) }
             }
             p { a href=(STUCK) { "What is still stuck" } }
         }
     };
-    Page {
+    Ok(Outcome::Page(Page {
         status: stopped.map_or(StatusCode::OK, |refusal| {
-            Page::refused(visit, refusal).status
+            Page::refused(visit, &refusal).status
         }),
         ..Page::without_updates(TITLE, body)
-    }
+    }))
 }

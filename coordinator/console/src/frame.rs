@@ -7,7 +7,7 @@ use maud::{DOCTYPE, Html, html};
 use tonic::{Code, Status};
 
 use crate::{
-    login,
+    bulk_repair, login,
     parts::{number, user},
     visit::Visit,
 };
@@ -25,6 +25,7 @@ const MENU: [(&str, &str); 8] = [
     ("/console/settings", "Settings"),
 ];
 
+#[derive(Clone)]
 pub(crate) struct Page {
     pub(crate) title: String,
     /// The page's content. On a page with live updates, each top-level element needs an id, by
@@ -76,6 +77,12 @@ impl Page {
         }
     }
 
+    /// Adds a link to the page that shows how things stand now.
+    pub(crate) fn with_way_back(self, address: &str) -> Self {
+        let body = html! { (self.body) p #back { a href=(address) { "Go back, and see the current state" } } };
+        Self { body, ..self }
+    }
+
     pub(crate) fn render(&self, visit: &Visit, viewer: Option<&Viewer>) -> Response {
         let document = html! {
             (DOCTYPE)
@@ -112,6 +119,11 @@ impl Page {
 }
 
 fn header(address: &str, viewer: Option<&Viewer>) -> Html {
+    let address = match address {
+        _ if address.starts_with(bulk_repair::ADDRESS) => STUCK,
+        _ if address.starts_with(bulk_repair::messages::ADDRESS) => "/console/messages",
+        _ => address,
+    };
     let current = MENU
         .iter()
         .rposition(|(start, _)| address.starts_with(start));

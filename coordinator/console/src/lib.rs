@@ -17,6 +17,7 @@ mod pages;
 mod parts;
 mod repair;
 mod roll_back;
+mod submissions;
 mod visit;
 
 use std::sync::Arc;
@@ -52,6 +53,7 @@ struct Console {
     options: Options,
     sessions: login::Sessions,
     render_cache: live::RenderCache,
+    submissions: submissions::Submissions,
 }
 
 /// Builds the routes under `/console`, and a redirect from `/`. `coordinator` is the gRPC service
@@ -77,6 +79,7 @@ where
         options,
         sessions: login::Sessions::default(),
         render_cache: live::RenderCache::default(),
+        submissions: submissions::Submissions::default(),
     };
     let asset =
         |kind: &'static str, text: &'static str| get(([(header::CONTENT_TYPE, kind)], text));

@@ -22,3 +22,6 @@ pub(crate) const MIN_SHARE_TIME: Duration = Duration::from_secs(1);
 /// Live updates use at most 1/N of a core in total, where N is this value. Beyond that, they become
 /// less frequent.
 pub(crate) const LIVE_SHARE: u32 = 200;
+
+/// For how long, and of how many forms, the outcome is shown again instead of repeating the form.
+pub(crate) const SUBMISSIONS_KEPT: (Duration, usize) = (Duration::from_secs(600), 1_000);

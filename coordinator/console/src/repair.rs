@@ -1,6 +1,7 @@
 //! The form for repairing a branch, and its handler.
 
 use accede_explain::{
+    bulk::Calls as _,
     why::{REPAIR_SQL_WARNING, repair_command, repairs},
     words,
 };
@@ -11,15 +12,15 @@ use accede_proto::{
         Viewer,
     },
 };
-use axum::response::{IntoResponse as _, Redirect, Response};
+use axum::response::Response;
 use maud::{Html, html};
 use serde::Deserialize;
 use tonic::Status;
 
 use crate::{
-    frame::Page,
     pages::Rights,
     parts::{difference, user},
+    submissions::{Outcome, submit},
     visit::{self, Visit},
 };
 
@@ -71,6 +72,7 @@ fn form(xid: u64, branch: &BranchDetail, offers: &[(RepairVerb, String)], rights
         form method="post" action="/console/repair" {
             input type="hidden" name="xid" value=(words::xid(xid));
             input type="hidden" name="branch" value=(branch.branch);
+            @if branch.status == "stuck" { input type="hidden" name="attempt" value=(branch.attempt); }
             fieldset {
                 legend.unseen { "What to do with branch " (branch.branch) }
                 @for (verb, effect) in offers { (choice(words::verb_word(*verb), title(*verb), effect)) }
@@ -111,40 +113,61 @@ pub(crate) fn verb_of(word: &str) -> RepairVerb {
 struct RepairForm {
     xid: String,
     branch: u32,
+    /// The attempt that had left the branch stuck when the operator saw it.
+    attempt: Option<u32>,
     verb: String,
     #[serde(default)]
     by: String,
     reason: String,
 }
 
-pub(crate) async fn repair(visit: Visit, body: String) -> Response {
-    respond(&visit, execute(&visit, &body).await)
-}
-
-/// Redirects to the page that shows a form's result, or shows why the form was refused.
-pub(crate) fn respond(visit: &Visit, result: Result<String, Status>) -> Response {
-    match result {
-        Ok(next) => {
-            visit.console.render_cache.forget();
-            Redirect::to(&next).into_response()
-        }
-        Err(refusal) => Page::refused(visit, &refusal).render(visit, None),
+/// The page of the transaction that a form names.
+pub(crate) fn page_of(body: &str) -> String {
+    #[derive(Deserialize)]
+    struct Named {
+        xid: String,
     }
+    let xid = visit::form::<Named>(body)
+        .ok()
+        .and_then(|it| it.xid.parse::<Xid>().ok());
+    xid.map_or("/console/tx".to_owned(), |xid| format!("/console/tx/{xid}"))
 }
 
-/// Performs the submitted repair, and returns the address of the page that shows the result.
-async fn execute(visit: &Visit, body: &str) -> Result<String, Status> {
+pub(crate) async fn repair(visit: Visit, body: String) -> Response {
+    submit(
+        &visit,
+        (&body, &page_of(&body)),
+        execute(visit.clone(), body.clone()),
+    )
+    .await
+}
+
+/// Fails if the branch has been tried again since, and so may have found other rows.
+async fn check_attempt(visit: &Visit, (xid, branch): (u64, u32), shown: u32) -> Result<(), Status> {
+    let detail = visit.detail(xid).await?;
+    if (detail.branches.iter()).any(|it| it.branch == branch && it.attempt != shown) {
+        let message = "The branch has been tried again since this form was shown.";
+        return Err(Status::failed_precondition(message));
+    }
+    Ok(())
+}
+
+async fn execute(visit: Visit, body: String) -> Result<Outcome, Status> {
     let RepairForm {
         xid,
         branch,
+        attempt,
         verb,
         by,
         reason,
-    } = visit::form(body)?;
+    } = visit::form(&body)?;
     let xid = xid
         .parse::<Xid>()
         .map_err(|error| Status::invalid_argument(error.to_string()))?
         .as_u64();
+    if let Some(shown) = attempt {
+        check_attempt(&visit, (xid, branch), shown).await?;
+    }
     let (by, reason) = (
         operator_name(&visit.viewer().await?, &by),
         reason.trim().to_owned(),
@@ -168,5 +191,5 @@ async fn execute(visit: &Visit, body: &str) -> Result<String, Status> {
         };
         visit.operator().repair(visit.call(request)).await?;
     }
-    Ok(format!("/console/tx/{}", words::xid(xid)))
+    Ok(Outcome::Redirect(page_of(&body)))
 }

@@ -12,7 +12,8 @@ use tonic::Status;
 
 use crate::{
     pages::Rights,
-    repair::{operator_name, record_fields, respond},
+    repair::{operator_name, page_of, record_fields},
+    submissions::{Outcome, submit},
     visit::{self, Visit},
 };
 
@@ -46,22 +47,32 @@ struct RollBackForm {
 }
 
 pub(crate) async fn roll_back(visit: Visit, body: String) -> Response {
-    respond(&visit, execute(&visit, &body).await)
+    submit(
+        &visit,
+        (&body, &page_of(&body)),
+        execute(visit.clone(), body.clone()),
+    )
+    .await
 }
 
-async fn execute(visit: &Visit, body: &str) -> Result<String, Status> {
-    let RollBackForm { xid, by, reason } = visit::form(body)?;
+async fn execute(visit: Visit, body: String) -> Result<Outcome, Status> {
+    let RollBackForm { xid, by, reason } = visit::form(&body)?;
     let xid = xid
         .parse::<Xid>()
         .map_err(|error| Status::invalid_argument(error.to_string()))?;
     let by = operator_name(&visit.viewer().await?, &by);
+    if by.is_empty() || reason.trim().is_empty() {
+        return Err(Status::invalid_argument(
+            "a rollback is recorded with your name and a reason; give both",
+        ));
+    }
     let request = visit.call(RollBackRequest {
         xid: xid.as_u64(),
-        reason: format!("{by}, in the console: {}", reason.trim()),
+        reason: words::manual_rollback(&by, reason.trim()),
     });
     let mut client = TransactionsClient::new(visit.console.service.clone());
     match client.roll_back(request).await?.get_ref().decision() {
-        Decision::RollBack => Ok(format!("/console/tx/{xid}")),
+        Decision::RollBack => Ok(Outcome::Redirect(page_of(&body))),
         Decision::Commit | Decision::Unspecified => Err(Status::failed_precondition(format!(
             "transaction {xid} can no longer be rolled back, because its commit came first"
         ))),

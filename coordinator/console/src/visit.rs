@@ -14,6 +14,7 @@ use tonic::{Request, Status, metadata::MetadataMap};
 
 use crate::{Console, GrpcService};
 
+#[derive(Clone)]
 pub(crate) struct Visit {
     pub(crate) console: Arc<Console>,
     pub(crate) request: Parts,

@@ -288,13 +288,6 @@ impl State {
         self.transactions.walk(statuses, walk)
     }
 
-    /// The transactions that wait for row locks.
-    pub fn transactions_waiting(&self, walk: Walk) -> impl Iterator<Item = &Transaction> {
-        self.locks
-            .waiters(walk)
-            .filter_map(|xid| self.transaction(xid))
-    }
-
     /// Returns the resource on which a transaction is waiting for row locks, and one blocking
     /// transaction.
     #[must_use]

@@ -5,7 +5,11 @@
 
 pub mod messages;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    hash::Hash,
+    time::Duration,
+};
 
 use accede_proto::v1::{
     DropMessageRequest, Matches, RepairRequest, RepairVerb, Search, Status, TransactionDetail,
@@ -21,6 +25,8 @@ const PAGE_SIZE: u32 = 1_000;
 const CONCURRENT_CALLS: usize = 32;
 /// Maximum number of resources that a description lists by name. The rest are only counted.
 const MAX_NAMES_LISTED: usize = 10;
+/// How often, and after which pause, the repaired branches are looked at while some are being tried.
+const OUTCOME_POLLS: (usize, Duration) = (15, Duration::from_millis(200));
 
 /// The gRPC calls to the coordinator that a bulk repair makes.
 pub trait Calls: Sync {
@@ -46,6 +52,10 @@ pub struct Selection {
     /// The number of stuck branches that were left out because this kind of repair does not apply
     /// to them.
     pub unsuited: u64,
+    /// The attempt that has left each branch stuck.
+    attempts: Vec<u32>,
+    /// The XID and the name of each transaction.
+    pub transactions: Vec<(u64, String)>,
     by_resource: BTreeMap<String, u64>,
     effects: BTreeSet<String>,
 }
@@ -57,6 +67,10 @@ pub struct Repaired {
     pub branches: Vec<(u64, u32)>,
     /// The number of branches that were no longer stuck.
     pub no_longer_stuck: u64,
+    /// How many of the repaired branches are stuck again.
+    pub stuck_again: u64,
+    /// How many of them have not ended yet.
+    pub pending: u64,
     /// The error that ended the repair early.
     pub stopped: Option<tonic::Status>,
 }
@@ -81,26 +95,28 @@ fn counted(branches: &[(u64, u32)]) -> String {
 }
 
 impl Selection {
-    /// Selects the stuck branches on `resource`, or on all resources if it is empty, of the
-    /// transactions up to the XID `through`.
+    /// Selects the stuck branches of the transactions that match `filter`, up to the XID `through`. If that
+    /// names a resource, the branches on others are left out.
     ///
     /// # Errors
     /// A call to the coordinator failed.
     pub async fn find(
         calls: &impl Calls,
         verb: RepairVerb,
-        resource: &str,
+        filter: Search,
         through: u64,
     ) -> Answer<Self> {
+        let resource = &filter.resource.clone();
         let mut selection = Self {
             verb,
             ..Self::default()
         };
         let mut search = Search {
             statuses: vec![Status::Stuck.into()],
-            resource: resource.to_owned(),
             limit: PAGE_SIZE,
-            ..Search::default()
+            newest_first: false,
+            after: 0,
+            ..filter
         };
         loop {
             let page = calls.search(search.clone()).await?;
@@ -138,8 +154,21 @@ impl Selection {
             };
             self.effects.insert(effect);
             self.branches.push((summary.xid, branch.branch));
+            self.attempts.push(branch.attempt);
+            if self
+                .transactions
+                .last()
+                .is_none_or(|last| last.0 != summary.xid)
+            {
+                self.transactions.push((summary.xid, summary.name.clone()));
+            }
             *self.by_resource.entry(branch.resource).or_default() += 1;
         }
+    }
+
+    /// What must still be the same when the operator has confirmed it.
+    pub fn identity(&self) -> impl Hash {
+        (self.verb, &self.branches, &self.attempts)
     }
 
     /// Returns the lines of text that describe the selected branches to the operator for
@@ -162,7 +191,7 @@ impl Selection {
         lines
     }
 
-    /// Repairs the branches, and stops at the first error.
+    /// Repairs the branches, stops at the first error, and waits a moment to see how they end.
     pub async fn repair(&self, calls: &impl Calls, by: &str, reason: &str) -> Repaired {
         let call = |(xid, branch)| {
             calls.repair(RepairRequest {
@@ -173,7 +202,9 @@ impl Selection {
                 reason: reason.to_owned(),
             })
         };
-        repair_each(&self.branches, call).await
+        let mut repaired = repair_each(&self.branches, call).await;
+        repaired.await_outcomes(calls).await;
+        repaired
     }
 }
 
@@ -218,6 +249,32 @@ fn count_by_name(counts: &BTreeMap<String, u64>, preposition: &str, others: &str
 }
 
 impl Repaired {
+    async fn await_outcomes(&mut self, calls: &impl Calls) {
+        let ((polls, pause), mut pending) = (OUTCOME_POLLS, self.branches.clone());
+        for _ in 0..polls {
+            for batch in std::mem::take(&mut pending).chunks(CONCURRENT_CALLS) {
+                let details = join_all(batch.iter().map(|(xid, _)| calls.detail(*xid))).await;
+                for (&(xid, number), detail) in batch.iter().zip(details) {
+                    let is_running = match detail {
+                        Ok(detail) => {
+                            let branch = detail.branches.iter().find(|it| it.branch == number);
+                            let status = branch.map_or("", |branch| &branch.status);
+                            self.stuck_again += u64::from(status == "stuck");
+                            matches!(status, "registered" | "finishing")
+                        }
+                        Err(refusal) => !has_moved_on(&refusal),
+                    };
+                    pending.extend(is_running.then_some((xid, number)));
+                }
+            }
+            if pending.is_empty() {
+                break;
+            }
+            tokio::time::sleep(pause).await;
+        }
+        self.pending = pending.len() as u64;
+    }
+
     /// Describes the result of the repair, without a final period.
     pub fn describe(&self, verb: RepairVerb) -> String {
         let done = format!(
@@ -225,9 +282,20 @@ impl Repaired {
             words::verb_word(verb),
             counted(&self.branches)
         );
-        match self.no_longer_stuck {
+        let done = match self.no_longer_stuck {
             0 => done,
             count => format!("{done}, but not to {count} that had moved on meanwhile"),
+        };
+        let ended = self.branches.len() as u64 - self.stuck_again - self.pending;
+        let outcomes = [
+            (self.stuck_again, "stuck again"),
+            (self.pending, "still being tried"),
+            (ended, "finished"),
+        ];
+        let outcomes = outcomes.iter().filter(|(count, _)| *count > 0);
+        match Vec::from_iter(outcomes.map(|(count, what)| format!("{count} {what}"))).join(", ") {
+            outcomes if outcomes.is_empty() => done,
+            outcomes => format!("{done}. Result: {outcomes}"),
         }
     }
 }

@@ -66,7 +66,7 @@ pub fn remedy(group: &ProcessGroup) -> Option<String> {
     Some(match () {
         () if group.safety > 0 => return None,
         () if options.is_empty() => format!(
-            "The {kind} {name} does not report that it has the safe defaults. Upgrade its Accede."
+            "The {kind} \"{name}\" does not report that it has the safe defaults. Upgrade its Accede."
         ),
         () if runs_unmarked_writes(group) && group.unmarked_writes > 0 => format!(
             "The {kind} {name} has opted out with {options}, and has had {}. Mark the clients \

@@ -1,7 +1,7 @@
 //! Describes the sessions that wait for each other in a database.
 
 use accede_proto::{
-    v1::DatabaseSession,
+    v1::{DatabaseSession, DatabaseWait, DatabaseWaits},
     waits::{QUEUED, SEARCHING, is_at_coordinator},
 };
 
@@ -32,5 +32,21 @@ pub fn session(session: &DatabaseSession) -> String {
     match Vec::from_iter(facts.into_iter().flatten()).join(", ") {
         facts if facts.is_empty() => name,
         facts => format!("{name} ({facts})"),
+    }
+}
+
+/// Names whom a wait is behind.
+pub fn blocker(wait: &DatabaseWait) -> String {
+    let pool = || "the transactions that use the pool".to_owned();
+    wait.blocker.as_ref().map_or_else(pool, session)
+}
+
+/// Puts the rows' keys into the descriptions of the waits. The coordinator cannot read those.
+pub fn name_rows(all: &mut DatabaseWaits, name_row: fn(&[u8]) -> String) {
+    for wait in all.waits.iter_mut().filter(|wait| !wait.row.is_empty()) {
+        if let Some(waiter) = &mut wait.waiter {
+            let (row, length) = (name_row(&wait.row), wait.queue_length);
+            waiter.lock = format!("its turn at the row {row}, in a queue of {length}");
+        }
     }
 }

@@ -97,6 +97,14 @@ pub fn verb_word(verb: RepairVerb) -> &'static str {
     }
 }
 
+/// The start of the reason for an operator's rollback.
+const MANUAL: &str = "manual rollback by ";
+
+/// The reason with which an operator rolls a transaction back.
+pub fn manual_rollback(by: &str, reason: &str) -> String {
+    format!("{MANUAL}{by}: {reason}")
+}
+
 /// Returns the rollback reason as a clause that can follow "because".
 pub fn roll_back_sentence(reason: &RollBackReason) -> String {
     use roll_back_reason::Code;
@@ -112,6 +120,12 @@ pub fn roll_back_sentence(reason: &RollBackReason) -> String {
     };
     match reason.code() {
         Code::Unspecified => with("something happened that this version does not recognize"),
+        Code::Requested
+            if let Some((by, why)) =
+                (detail.strip_prefix(MANUAL)).and_then(|it| it.split_once(": ")) =>
+        {
+            format!("{by} rolled it back manually: {why}")
+        }
         Code::Requested => with("the application requested it"),
         Code::TimedOut => with("it timed out before it was decided"),
         Code::BranchUnfinished => {

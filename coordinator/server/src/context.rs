@@ -46,7 +46,7 @@ use crate::{
         traces::Exporter,
     },
     victims::DeadlockVictims,
-    waits::LockWaits,
+    waits::{LockWaits, Totals},
     wire::{
         convert::{self, Checked},
         refusal,
@@ -349,6 +349,10 @@ impl ServerContext {
         answer.await.unwrap_or_else(|_| Err(leadership_lost()))
     }
 
+    pub(crate) fn waiting(&self) -> Totals {
+        self.lock_waits.totals(&self.state.read(), self.clock.at())
+    }
+
     /// Like [`Self::read`], but reads the local state immediately if `is_local` is set.
     pub(crate) async fn read_as_asked<T: Send + 'static>(
         &self,
@@ -375,6 +379,7 @@ impl ServerContext {
             counts,
             messages,
             orders: self.orders.counts(),
+            waiting: self.waiting(),
             lock_waits: self.lock_waits.counts(self.clock.at()),
             store: StoreReading::of(self, &mut log),
             databases: crate::databases::counts(self),

@@ -382,8 +382,14 @@ pub struct DatabaseWait {
     pub resource: ::prost::alloc::string::String,
     #[prost(message, optional, tag = "2")]
     pub waiter: ::core::option::Option<DatabaseSession>,
+    /// Absent if it waits for one of a pool's connections.
     #[prost(message, optional, tag = "3")]
     pub blocker: ::core::option::Option<DatabaseSession>,
+    /// In a row's queue: the key of its row lock, and how many wait there.
+    #[prost(bytes = "bytes", tag = "4")]
+    pub row: ::prost::bytes::Bytes,
+    #[prost(uint32, tag = "5")]
+    pub queue_length: u32,
 }
 /// Lock waits that proxies with held sessions have reported, the longest first.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -5742,7 +5748,7 @@ pub mod await_writers {
         /// How long ago the statement arrived.
         #[prost(uint32, tag = "1")]
         pub age_ms: u32,
-        /// It goes on even if writers are still undecided at the limit.
+        /// It goes on even if writers are still undecided at the limit, unless it is overtaken.
         #[prost(bool, tag = "2")]
         pub is_last_wait: bool,
     }
@@ -6760,6 +6766,9 @@ pub struct TransactionSummary {
     /// Set only for a message.
     #[prost(message, optional, tag = "12")]
     pub message: ::core::option::Option<MessageSummary>,
+    /// Whether all of its XA branches are held sessions.
+    #[prost(bool, tag = "13")]
+    pub held: bool,
 }
 /// A message that a transaction delivers.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -9540,7 +9549,7 @@ pub struct Search {
     pub statuses: ::prost::alloc::vec::Vec<i32>,
     #[prost(enumeration = "WaitsFor", tag = "2")]
     pub waits_for: i32,
-    /// A substring of the name, or a message key. `dtm:` followed by a gid matches only that
+    /// A substring of the name in any case, or a message key. `dtm:` followed by a gid matches only that
     /// transaction.
     #[prost(string, tag = "3")]
     pub name: ::prost::alloc::string::String,

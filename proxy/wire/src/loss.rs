@@ -50,8 +50,8 @@ pub struct Failed {
     pub cause: Cause,
     /// The statement's text shows that it writes.
     pub is_write: bool,
-    /// The error's SQLSTATE, or its number on MySQL. Its message may quote a row, which must not
-    /// reach the coordinator.
+    /// The error's SQLSTATE and constraint, or its number on MySQL. Its message may quote a row, which
+    /// must not reach the coordinator.
     pub code: String,
 }
 
@@ -63,11 +63,15 @@ impl Failed {
             codes::UNIQUE_VIOLATION => Cause::Duplicate,
             _ => Cause::Other,
         };
+        let code = match error.field(b'n') {
+            Some(constraint) => format!("{} on the constraint {constraint:?}", error.code()),
+            None => error.code().to_owned(),
+        };
         Self {
             xid,
             cause,
             is_write,
-            code: error.code().to_owned(),
+            code,
         }
     }
 }

@@ -91,8 +91,8 @@ pub const fn is_mysql_login_error(number: u16) -> bool {
 const REMEDIES: [(&str, &str); 6] = [
     (
         "UnsupportedCertVersion",
-        "the server's certificate has X.509 version 1; issue one with version 3, for example by \
-         giving it a subjectAltName",
+        "the server's certificate or the one in sslcert has X.509 version 1; issue one with version 3, \
+         for example by giving it a subjectAltName",
     ),
     (
         "CaUsedAsEndEntity",

@@ -1,7 +1,9 @@
 //! Formats the output of `accede lock list`.
 
+use accede_explain::waits;
 use accede_proto::v1::{
-    ColumnDelta, ListRowLocksResponse, RowLockHolder, RowLockMode, RowLockStatus, RowLockWaiter,
+    ColumnDelta, DatabaseWait, DatabaseWaits, ListRowLocksResponse, RowLockHolder, RowLockMode,
+    RowLockStatus, RowLockWaiter,
 };
 use accede_rm_agent::describe_row_lock;
 use serde::Serialize;
@@ -20,6 +22,33 @@ const MAX_NAMES_LISTED: usize = 3;
 pub(crate) struct RowLocksView {
     row_locks: Vec<RowLockView>,
     more: bool,
+    /// The waits for anything but a row lock.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    other_waits: Vec<WaitView>,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    more_waits: bool,
+}
+
+#[derive(Debug, Serialize)]
+struct WaitView {
+    resource: String,
+    waiter: String,
+    waits_for: String,
+    behind: String,
+    waiting_for_ms: u64,
+}
+
+impl From<DatabaseWait> for WaitView {
+    fn from(wait: DatabaseWait) -> Self {
+        let (behind, waiter) = (waits::blocker(&wait), wait.waiter.unwrap_or_default());
+        Self {
+            resource: wait.resource,
+            waiter: waits::session(&waiter),
+            waits_for: waiter.lock,
+            behind,
+            waiting_for_ms: waiter.waiting_for_ms,
+        }
+    }
 }
 
 #[derive(Debug, Serialize)]
@@ -129,18 +158,53 @@ impl From<RowLockStatus> for RowLockView {
     }
 }
 
-impl From<ListRowLocksResponse> for RowLocksView {
-    fn from(list: ListRowLocksResponse) -> Self {
+impl RowLocksView {
+    pub(crate) fn new(list: ListRowLocksResponse, mut others: DatabaseWaits) -> Self {
+        waits::name_rows(&mut others, describe_row_lock);
         Self {
             row_locks: list.row_locks.into_iter().map(RowLockView::from).collect(),
             more: list.more,
+            other_waits: others.waits.into_iter().map(WaitView::from).collect(),
+            more_waits: others.more > 0,
         }
     }
-}
 
-impl RowLocksView {
-    /// Formats the row locks as a table.
     pub(crate) fn to_text(&self, output: Output) -> String {
+        match (&self.row_locks[..], &self.other_waits[..]) {
+            (_, []) => self.row_locks_table(output),
+            ([], _) => self.waits_table(output),
+            _ => format!(
+                "{}\n\n{}",
+                self.row_locks_table(output),
+                self.waits_table(output)
+            ),
+        }
+    }
+
+    fn waits_table(&self, output: Output) -> String {
+        let mut table = output.table(&["resource", "waiter", "waits for", "behind", "waiting"]);
+        for wait in &self.other_waits {
+            let since = text::duration(wait.waiting_for_ms);
+            table.add_row(
+                [
+                    &wait.resource,
+                    &wait.waiter,
+                    &wait.waits_for,
+                    &wait.behind,
+                    &since,
+                ]
+                .map(String::as_str),
+            );
+        }
+        let more = if self.more_waits {
+            "\n\nMore requests are waiting. These are the longest waits."
+        } else {
+            ""
+        };
+        trimmed(&table) + more
+    }
+
+    fn row_locks_table(&self, output: Output) -> String {
         if self.row_locks.is_empty() {
             return "No row lock matches.".to_owned();
         }

@@ -42,6 +42,8 @@ struct SummaryView {
     message: Option<MessageView>,
     #[serde(skip)]
     sentence: Option<String>,
+    #[serde(skip)]
+    is_held: bool,
 }
 
 impl From<TransactionSummary> for SummaryView {
@@ -60,6 +62,7 @@ impl From<TransactionSummary> for SummaryView {
             branch_count: summary.branches,
             unfinished_branches: summary.unfinished_branches,
             modes: summary.modes().map(mode_word).collect(),
+            is_held: summary.held,
             began_wall_ms: summary.began_wall_ms,
             message: summary.message.map(MessageView::from),
             name: summary.name,
@@ -96,12 +99,16 @@ impl ListView {
             "rolled back because",
         ]);
         for summary in &self.transactions {
+            let modes = summary.modes.iter().map(|&mode| match mode {
+                "XA" if summary.is_held => "held",
+                _ => mode,
+            });
             table.add_row([
                 Cell::new(&summary.xid),
                 status_cell(summary.status),
                 Cell::new(text::duration(summary.age_ms)),
                 Cell::new(branches(summary)),
-                Cell::new(summary.modes.join(", ")),
+                Cell::new(Vec::from_iter(modes).join(", ")),
                 Cell::new(name(summary)),
                 Cell::new(summary.sentence.as_deref().unwrap_or_default()),
             ]);
@@ -160,6 +167,7 @@ mod tests {
                 remaining_ms: 0,
                 modes: vec![Mode::At.into(), Mode::Tcc.into()],
                 message: None,
+                held: false,
             }),
             branches: vec![BranchDetail {
                 payload_bytes: 17,
@@ -258,6 +266,15 @@ mod tests {
     fn held_session_is_called_xa_only_in_json() {
         let mut detail = detail();
         (detail.branches[0].mode, detail.branches[0].held) = (Mode::Xa.into(), true);
+        let list = ListView::from(ListTransactionsResponse {
+            transactions: vec![TransactionSummary {
+                modes: vec![Mode::Xa.into()],
+                held: true,
+                ..TransactionSummary::default()
+            }],
+            more: false,
+        });
+        assert!(list.to_text(PLAIN).contains("held"));
         let view = DetailView::from(detail);
         let text = view.to_text(PLAIN);
         assert!(text.contains("held") && !text.contains("XA"), "{text}");

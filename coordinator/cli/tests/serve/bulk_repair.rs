@@ -72,8 +72,8 @@ async fn cli_counts_stuck_branches_and_repairs_them_after_confirmation() -> Resu
     Ok(())
 }
 
-/// Submits the confirmation on a page, and returns the next page.
-async fn confirm(fixture: &Fixture, page: &str) -> Result<String> {
+/// Submits the confirmation on a page with these other fields, and returns the next page.
+async fn confirm(fixture: &Fixture, page: &str, fields: &str) -> Result<String> {
     let hidden = page
         .split("type=\"hidden\" name=\"")
         .skip(1)
@@ -81,7 +81,7 @@ async fn confirm(fixture: &Fixture, page: &str) -> Result<String> {
             let (name, rest) = input.split_once("\" value=\"")?;
             Some(format!("{name}={}&", rest.split_once('"')?.0))
         });
-    let form = hidden.collect::<String>() + "by=ann&reason=mended";
+    let form = hidden.collect::<String>() + fields + "&by=ann&reason=mended";
     let post = reqwest::Client::new().post(format!("{}/console/repairs", fixture.daemon.url()));
     Ok(post.body(form).send().await?.text().await?)
 }
@@ -95,19 +95,52 @@ async fn the_console_repairs_only_what_was_confirmed() -> Result<()> {
     );
     let all = fixture.page("/repairs").await?;
     assert_has(&all, &["5 stuck branches of 5 transactions"]);
-    let at_hotel = fixture
-        .page(&format!("/repairs?resource={}hotel", fixture.steps))
-        .await?;
+    let hotel = format!("resource={}hotel", fixture.steps);
+    let at_hotel = fixture.page(&format!("/repairs?{hotel}")).await?;
     assert_has(&at_hotel, &["Confirm: retry 3 branches"]);
     fixture.saga("later", &["hotel"]).await?;
     fixture.until("stuck", 6).await?;
     fixture.fix_compensations();
 
     assert_has(
-        &confirm(&fixture, &at_hotel).await?,
-        &["applied to 3 stuck branches"],
+        &confirm(&fixture, &at_hotel, &hotel).await?,
+        &["applied to 3 stuck branches", "Result: 3 finished"],
     );
     fixture.until("rolled-back", 3).await?;
-    assert_has(&confirm(&fixture, &all).await?, &["Nothing was changed"]);
+    assert_has(
+        &confirm(&fixture, &all, "").await?,
+        &["Nothing was changed"],
+    );
     fixture.until("stuck", 3).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn bulk_repair_keeps_the_lists_filters_runs_once_and_tells_its_result() -> Result<()> {
+    let fixture = stuck(1).await?;
+    fixture.saga("refund", &["hotel"]).await?;
+    fixture.until("stuck", 4).await?;
+    let list = fixture.page("/tx?status=stuck&name=refund").await?;
+    assert_has(&list, &["/console/repairs?name=refund"]);
+    let question = fixture.page("/repairs?name=refund").await?;
+    assert_has(&question, &["Confirm: retry 1 branch", "<bdi>refund</bdi>"]);
+
+    for uncounted in ["name=refund&verb=skip", "name=trip"] {
+        let refusal = confirm(&fixture, &question, uncounted).await?;
+        assert_has(&refusal, &["Nothing was changed", "Go back"]);
+    }
+    let click = || confirm(&fixture, &question, "name=refund");
+    let (first, second) = tokio::try_join!(click(), click())?;
+    for result in [first, second, click().await?] {
+        assert_has(&result, &["Result: 1 stuck again"]);
+    }
+    let xid = question
+        .split("href=\"/console/tx/")
+        .nth(1)
+        .and_then(|it| it.get(..16));
+    let why = fixture.output_of(&["tx", "why", xid.context("an XID")?])?;
+    assert_eq!(why.matches("ann ran `retry`").count(), 1, "{why}");
+    // Another operator's page is out of date by now.
+    let late = confirm(&fixture, &question, "name=refund&verb=retry").await?;
+    assert_has(&late, &["Nothing was changed"]);
+    Ok(())
 }

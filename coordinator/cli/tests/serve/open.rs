@@ -33,7 +33,7 @@ async fn console_rolls_back_only_an_undecided_transaction() -> Result<()> {
     let form = "/console/rollback";
     assert_has(&fixture.page(&format!("/tx/{open}")).await?, &[form]);
     for (xid, result) in [
-        (open, "ann, in the console: it blocks"),
+        (open, "ann rolled it back manually: it blocks"),
         (committed, "its commit came first"),
     ] {
         let post = reqwest::Client::new().post(fixture.daemon.url() + form);

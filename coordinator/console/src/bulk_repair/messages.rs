@@ -12,12 +12,12 @@ use axum::response::Response;
 use maud::{Html, html};
 use serde::Deserialize;
 
-use super::{Step, answer, fingerprint, is_confirmed, result};
+use super::{Confirmation, fingerprint, form, is_confirmed, result, show};
 use crate::{
     frame::Page,
-    pages::Rights,
-    parts::user,
-    repair::{operator_name, record_fields},
+    parts,
+    repair::operator_name,
+    submissions::{Outcome, submit},
     visit::{self, Visit},
 };
 
@@ -72,52 +72,45 @@ pub(crate) fn link(subscription: &str, label: &Html) -> Html {
 }
 
 pub(crate) async fn preview(visit: Visit) -> Response {
-    answer(&visit, Step::Messages(None)).await
+    show(&visit, confirmation_page).await
 }
 
 pub(crate) async fn repair(visit: Visit, body: String) -> Response {
-    answer(&visit, Step::Messages(Some(&body))).await
+    let back = format!("{ADDRESS}?{body}");
+    submit(&visit, (&body, &back), execute(visit.clone(), body.clone())).await
 }
 
-pub(super) async fn confirmation_page(visit: &Visit, viewer: &Viewer) -> Answer<Page> {
+async fn confirmation_page(visit: &Visit, viewer: &Viewer) -> Answer<Page> {
     let submitted: RepairForm = visit::form(visit.request.uri.query().unwrap_or_default())?;
     let selection = submitted.select(visit, u64::MAX).await?;
-    let branches = selection.branches();
-    let body = html! {
-        h1 #title { (TITLE) }
-        section #filters { form.fields action=(ADDRESS) {
-            label { "Action" select name="verb" { @for verb in [Verb::Retry, Verb::Drop] {
-                option selected[verb == submitted.verb] { (verb.word()) }
-            } } }
-            @for (label, name, value) in submitted.filters() { label { (label) input name=(name) value=(value); } }
-            button { "Count" }
-        } }
-        section #selection {
-            @for line in selection.describe() { p.why { (user(&line)) } }
-            @if let Some((through, _)) = branches.iter().max() {
-                form.fields method="post" action=(ADDRESS) {
-                    input type="hidden" name="verb" value=(submitted.verb.word());
-                    @for (_, name, value) in submitted.filters() { input type="hidden" name=(name) value=(value); }
-                    input type="hidden" name="through" value=(through);
-                    input type="hidden" name="fingerprint" value=(fingerprint(&branches));
-                    (record_fields(Rights::of(viewer)))
-                    button { "Confirm: " (submitted.verb.word()) " " (text::count(branches.len() as u64, "message")) }
-                }
-            }
-        }
+    let (verb, branches) = (submitted.verb.word(), selection.branches());
+    let filters = html! {
+        label { "Action" select name="verb" { @for verb in [Verb::Retry, Verb::Drop] {
+            option selected[verb == submitted.verb] { (verb.word()) }
+        } } }
+        @for (label, name, value) in submitted.filters() { label { (label) input name=(name) value=(value); } }
     };
+    let selected =
+        html! { @for line in selection.describe() { p.why { (parts::sentence(&line)) } } };
+    let confirmation = branches.iter().max().map(|&(through, _)| Confirmation {
+        through,
+        fingerprint: fingerprint((verb, &branches)),
+        label: format!("{verb} {}", text::count(branches.len() as u64, "message")),
+    });
+    let body = html! { h1 #title { (TITLE) } (form(ADDRESS, &filters, &selected, (confirmation, viewer))) };
     Ok(Page::without_updates(TITLE, body))
 }
 
-pub(super) async fn execute(visit: &Visit, viewer: &Viewer, body: &str) -> Answer<Page> {
-    let submitted: RepairForm = visit::form(body)?;
-    let selection = submitted.select(visit, submitted.through).await?;
-    is_confirmed(&selection.branches(), submitted.fingerprint)?;
-    let by = operator_name(viewer, &submitted.by);
-    let repaired = selection.repair(visit, &by, submitted.reason.trim()).await;
-    Ok(result(
-        visit,
+async fn execute(visit: Visit, body: String) -> Answer<Outcome> {
+    let submitted: RepairForm = visit::form(&body)?;
+    let selection = submitted.select(&visit, submitted.through).await?;
+    let selected = fingerprint((submitted.verb.word(), &selection.branches()));
+    is_confirmed(selected, submitted.fingerprint)?;
+    let by = operator_name(&visit.viewer().await?, &submitted.by);
+    let repaired = selection.repair(&visit, &by, submitted.reason.trim()).await;
+    result(
+        &visit,
         &submitted.verb.done(repaired.branches.len()),
-        repaired.stopped.as_ref(),
-    ))
+        repaired,
+    )
 }

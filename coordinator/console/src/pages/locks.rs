@@ -18,35 +18,38 @@ use crate::{
 };
 
 pub(super) async fn page(visit: &Visit) -> PageResult {
-    let waits = visit
+    let mut waits = visit
         .insight()
         .list_waits(visit.call(Empty {}))
         .await?
         .into_inner();
+    let mut others = waits.database_waits.take().unwrap_or_default();
+    waits::name_rows(&mut others, visit.console.options.name_row);
     let body = html! {
         h1 #title { "Row locks" }
         ul #facts.facts {
             li { (text::count(waits.row_locks, "locked row")) }
             li { a href="/console/tx?waits-for=row-lock" { (text::count(waits.waiting_requests, "waiting request")) } }
         }
-        section #waits {
+        @if waits.waiting_requests == 0 { p #calm.soft { "No request is waiting." } }
+        @if !waits.rows.is_empty() { section #waits {
             h2 { "Blocking transactions" }
-            @if waits.rows.is_empty() { p.soft { "No request is waiting for a row lock." } }
             (Tree::new(&waits, visit.console.options.name_row).draw())
             @if waits.more { p.soft { "More rows have waiters. These have the longest waits." } }
-        }
-        (in_databases(&waits.database_waits.unwrap_or_default()))
+        } }
+        @if !others.waits.is_empty() { (other_waits(&others, &waits.transactions)) }
     };
     Ok(Page::live("Row locks", body))
 }
 
-/// The queues at rows, and the waits that proxies with held sessions report. They can form a cycle, so
-/// they get a table.
-fn in_databases(all: &DatabaseWaits) -> Html {
+/// The waits for anything but a row lock. They can form a cycle, so they get a table.
+fn other_waits(all: &DatabaseWaits, known: &[Situation]) -> Html {
     let who = |session: &DatabaseSession| {
+        let mut summaries = known.iter().filter_map(|one| one.summary.as_ref());
+        let summary = summaries.find(|summary| summary.xid == session.xid);
         html! {
             @if session.xid == 0 { (user(&waits::session(session))) } @else {
-                (parts::xid(session.xid))
+                (parts::xid(session.xid)) " " (user(summary.map_or("", |summary| &summary.name)))
                 @if !is_at_coordinator(&session.state) {
                     span.soft { @if session.pid == 0 { " prepared" } @else { " session " (session.pid) } }
                 }
@@ -54,19 +57,19 @@ fn in_databases(all: &DatabaseWaits) -> Html {
         }
     };
     let rows = all.waits.iter().filter_map(|wait| {
-        let (waiter, blocker) = (wait.waiter.as_ref()?, wait.blocker.as_ref()?);
+        let waiter = wait.waiter.as_ref()?;
         Some([
             who(waiter),
             html! { (user(&waiter.lock)) " in " (parts::resource(&wait.resource)) },
-            who(blocker),
+            (wait.blocker.as_ref()).map_or_else(|| user(&waits::blocker(wait)), who),
             duration(waiter.waiting_for_ms),
         ])
     });
     let heads = ["Waiter", "Waits for", "Behind", "#Waiting"];
     html! {
         section #database-waits {
-            h2 { "Waits in databases" }
-            (parts::table(heads, rows, "No row has a queue. No held session is waiting for a lock or blocking another session."))
+            h2 { "Queues, searches and database locks" }
+            (parts::table(heads, rows, ""))
             @if all.more > 0 { p.soft { "There are " (number(all.more)) " more. These are the longest." } }
         }
     }

@@ -12,6 +12,7 @@ mod transactions;
 use accede_proto::v1::Viewer;
 use tonic::Status;
 
+pub(crate) use self::transactions::minimum_age;
 use crate::{frame::Page, visit::Visit};
 
 type PageResult = Result<Page, Status>;

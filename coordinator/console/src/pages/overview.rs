@@ -27,7 +27,7 @@ const CHARTS: [Chart; 4] = [
     },
     Chart {
         id: "waiting",
-        title: "Row lock waits",
+        title: "Waits",
         unit: "requests",
         value: |step| step.waiting_requests * 1_000,
     },
@@ -67,8 +67,11 @@ pub(super) async fn page(visit: &Visit) -> PageResult {
     let body = html! {
         h1 #title { "Overview" }
         @if !stuck.transactions.is_empty() { (stuck_section(&stuck.transactions, &status)) }
-        @else if overview.alarms.is_empty() { p #calm.st.committed { "Nothing needs attention." } }
+        @else if overview.alarms.is_empty() && status.waiting_requests == 0 { p #calm.st.committed { "Nothing needs attention." } }
         @for one in &overview.alarms { (alarm(one)) }
+        @if status.waiting_requests > 0 {
+            p #blocked { a href="/console/locks" { (text::count(status.waiting_requests, "waiting request")) } }
+        }
         @for chart in &charts { (chart.draw(&overview.history)) }
         section #open.most {
             h2 { "Open transactions, oldest first" }
@@ -111,7 +114,6 @@ fn stuck_section(stuck: &[Situation], status: &CoordinatorStatus) -> Html {
                 }
             } } }
             @if all > stuck.len() as u64 { p { a href=(STUCK) { "All stuck transactions" } } }
-            @if status.waiting_requests > 0 { p { a href="/console/locks" { "Requests waiting for row locks" } } }
         }
     }
 }

@@ -1,6 +1,6 @@
 //! The page of one transaction: the reason for its status, its timeline and the available repairs.
 
-use accede_explain::{text, why::why, words};
+use accede_explain::{text, waits, why::why, words};
 use accede_proto::{
     Xid,
     v1::{GetTransactionRequest, Status, Timeline, TransactionDetail, TransactionSummary},
@@ -22,7 +22,10 @@ pub(super) async fn page(visit: &Visit, xid: &str, rights: Rights) -> PageResult
         .map_err(|error| tonic::Status::invalid_argument(error.to_string()))?;
     let request = visit.call(GetTransactionRequest { xid: xid.as_u64() });
     let mut timeline = visit.insight().get_timeline(request).await?.into_inner();
-    let detail = timeline.detail.take().unwrap_or_default();
+    let mut detail = timeline.detail.take().unwrap_or_default();
+    if let Some(all) = &mut detail.database_waits {
+        waits::name_rows(all, visit.console.options.name_row);
+    }
     let summary = detail.summary.clone().unwrap_or_default();
     let has_ended = matches!(summary.status(), Status::Committed | Status::RolledBack);
     let body = html! {
@@ -30,10 +33,10 @@ pub(super) async fn page(visit: &Visit, xid: &str, rights: Rights) -> PageResult
         (facts(&timeline, &summary, &detail))
         section #why.alarm[summary.status() == Status::Stuck] {
             h2 { (if has_ended { "How it ended" } else { "Why it has not ended" }) }
-            @for sentence in sentences(detail.clone()) { p.why { (user(&sentence)) } }
+            @for sentence in sentences(detail.clone()) { p.why { (parts::sentence(&sentence)) } }
         }
         @if !timeline.steps.is_empty() { (saga::section(&timeline.steps, &summary, &detail.branches)) }
-        (lanes::section(&timeline, &summary, &detail.branches))
+        (lanes::section(&timeline, &summary, &detail))
         @for branch in &detail.branches { (repair::section(&summary, branch, rights)) }
         @if summary.status() == Status::Active { (roll_back::section(summary.xid, rights)) }
     };
@@ -81,6 +84,7 @@ fn facts(timeline: &Timeline, summary: &TransactionSummary, detail: &Transaction
         ul #facts.facts {
             li { (parts::status(summary.status())) }
             li { "began " time datetime=(began.replace(" UTC", "Z").replace(' ', "T")) { (began) } }
+            @if let Some(after) = timeline.decided { li { "decided " (text::wall_time(summary.began_wall_ms + after)) } }
             @if !timeline.client.is_empty() { li { "by " (user(&timeline.client)) } }
             @if detail.parent != 0 { li { "inside " (parts::xid(detail.parent)) } }
             @for other in ahead.filter(|xid| *xid != 0).take(OVERVIEW_ROWS as usize) { li { "behind " (parts::xid(other)) } }

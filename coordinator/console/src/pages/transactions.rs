@@ -3,7 +3,7 @@
 use accede_explain::{text, words};
 use accede_proto::{
     Xid,
-    v1::{Search, Status, WaitsFor},
+    v1::{Matches, Search, Status, WaitsFor},
 };
 use maud::{Html, html};
 use serde::{Deserialize, Serialize};
@@ -13,7 +13,7 @@ use crate::{
     bulk_repair,
     frame::Page,
     limits::PAGE_ROWS,
-    parts::situation,
+    parts::{self, situation},
     visit::{Visit, form},
 };
 
@@ -75,10 +75,7 @@ impl Filters {
             newest_first: chosen("order", &self.order, ORDERS)?,
             name: self.name.trim().to_owned(),
             resource: self.resource.trim().to_owned(),
-            older_than_ms: match &*self.older_than.replace(' ', "") {
-                "" => 0,
-                given => text::parse_duration(given)?.as_millis() as u64,
-            },
+            older_than_ms: minimum_age(&self.older_than)?,
             after: match &*self.after {
                 "" => 0,
                 given => given
@@ -88,6 +85,14 @@ impl Filters {
             },
             limit: PAGE_ROWS,
         })
+    }
+}
+
+/// Reads the filter "Older than", in milliseconds.
+pub(crate) fn minimum_age(given: &str) -> Result<u64, String> {
+    match &*given.replace(' ', "") {
+        "" => Ok(0),
+        given => Ok(text::parse_duration(given)?.as_millis() as u64),
     }
 }
 
@@ -135,18 +140,25 @@ pub(super) async fn page(visit: &Visit, rights: Rights) -> PageResult {
     if pasted.parse::<Xid>().is_ok() {
         return transaction::page(visit, pasted, rights).await;
     }
-    let found = visit
-        .search(filters.search().map_err(tonic::Status::invalid_argument)?)
-        .await?;
+    // The form stays on the page, so that a mistake in it can be corrected.
+    let (found, mistake) = match filters.search() {
+        Ok(search) => (visit.search(search).await?, None),
+        Err(mistake) => (Matches::default(), Some(mistake)),
+    };
     let ended_early = found.next != 0 && found.transactions.len() < PAGE_ROWS as usize;
     let next = Filters {
         after: words::xid(found.next),
         ..filters.clone()
     };
+    let first = Filters {
+        after: String::new(),
+        ..filters.clone()
+    };
     let if_empty = if ended_early {
         "No transaction matches so far."
     } else {
-        "No transaction matches."
+        "No transaction matches. An XID must be complete, and ended transactions leave the list \
+         after the coordinator's retention."
     };
     let lists_stuck = (filters.status == "stuck" || filters.waits_for == "person")
         && !found.transactions.is_empty();
@@ -162,8 +174,12 @@ pub(super) async fn page(visit: &Visit, rights: Rights) -> PageResult {
             button { "Filter" }
         } }
         section #list {
-            @if lists_stuck && rights.may_operate { p { (bulk_repair::link(filters.resource.trim())) } }
-            (situation::table(&found.transactions, if_empty))
+            @if lists_stuck && rights.may_operate { p { (bulk_repair::link([("name", &filters.name), ("resource", &filters.resource), ("older-than", &filters.older_than)])) } }
+            @if let Some(mistake) = &mistake { p.why role="alert" { (parts::sentence(mistake)) } }
+            @else { (situation::table(&found.transactions, if_empty)) }
+            @if !filters.after.is_empty() { p {
+                a href={ "/console/tx?" (serde_urlencoded::to_string(first).unwrap_or_default()) } { "First page" }
+            } }
             @if found.next != 0 { p {
                 @if ended_early { "There are too many transactions for a single search. " }
                 a rel="next" href={ "/console/tx?" (serde_urlencoded::to_string(next).unwrap_or_default()) } {
@@ -173,7 +189,7 @@ pub(super) async fn page(visit: &Visit, rights: Rights) -> PageResult {
         }
     };
     Ok(Page {
-        is_live: !ended_early,
+        is_live: !ended_early && mistake.is_none(),
         ..Page::live("Transactions", body)
     })
 }

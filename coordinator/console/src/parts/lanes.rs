@@ -5,7 +5,9 @@
 //! and hours of retries fit in one picture.
 
 use accede_explain::{text, words};
-use accede_proto::v1::{BranchDetail, BranchTimeline, Decision, Timeline, TransactionSummary};
+use accede_proto::v1::{
+    BranchDetail, BranchTimeline, Decision, Timeline, TransactionDetail, TransactionSummary,
+};
 use maud::{Html, html};
 
 use super::{duration, resource, user};
@@ -101,8 +103,14 @@ fn percent(x: f64) -> String {
 pub(crate) fn section(
     timeline: &Timeline,
     summary: &TransactionSummary,
-    branches: &[BranchDetail],
+    detail: &TransactionDetail,
 ) -> Html {
+    let waits = detail.database_waits.iter().flat_map(|all| &all.waits);
+    let own = waits
+        .flat_map(|wait| &wait.waiter)
+        .filter(|waiter| waiter.xid == summary.xid);
+    let waiting_for = own.map(|waiter| waiter.waiting_for_ms).max();
+    let waits_since = waiting_for.map(|ms| timeline.last.saturating_sub(ms));
     let scale = Scale::of(timeline);
     let (marks, decision) = (scale.marks(), words::decision_word(summary.decision()));
     let line = |class: &str, x| html! { line class=(class) x1=(percent(x)) x2=(percent(x)) y1="0" y2="100%" {} };
@@ -123,14 +131,14 @@ pub(crate) fn section(
                 } } td {} }
                 tr {
                     th scope="row" { b { (user(&summary.name)) } }
-                    td aria-hidden="true" { svg { (grid) (scale.bar("work", Some(0), timeline.decided)) } }
+                    td aria-hidden="true" { svg { (grid) (scale.bar("work", Some(0), timeline.decided.or(waits_since))) (scale.bar("wait", waits_since, None)) } }
                     td { @match (timeline.decided, decision) {
                         (Some(at), _) => { "decided after " (duration(at)) }
                         (None, Some(_)) => "decided by a version that did not record times",
-                        (None, None) => "not decided",
+                        (None, None) => { "not decided" @if let Some(ms) = waiting_for { ", waiting for " (duration(ms)) } }
                     } }
                 }
-                @for (branch, times) in branches.iter().zip(&timeline.branches) { tr {
+                @for (branch, times) in detail.branches.iter().zip(&timeline.branches) { tr {
                     th scope="row" {
                         b { (branch.branch) } " "
                         @if branch.step.is_empty() { (resource(&branch.resource)) } @else { (user(&branch.step)) }
@@ -191,7 +199,7 @@ fn result(
 
 fn legend() -> Html {
     let bars = [
-        ("wait", "waiting for row locks"),
+        ("wait", "waiting"),
         ("work", "working"),
         ("hold", "done, waiting for the decision"),
         ("finishing", "phase two"),

@@ -15,6 +15,16 @@ pub(crate) fn user(text: &str) -> Html {
     html! { bdi { (visible(text)) } }
 }
 
+/// Renders one of the CLI's sentences, which has commands between backticks.
+pub(crate) fn sentence(text: &str) -> Html {
+    let is_balanced = text.matches('`').count().is_multiple_of(2);
+    html! {
+        @if is_balanced { bdi { @for (place, part) in visible(text).split('`').enumerate() {
+            @if place % 2 == 1 { code { (part) } } @else { (part) }
+        } } } @else { (user(text)) }
+    }
+}
+
 pub(crate) fn visible(text: &str) -> String {
     let steers = |one: char| escape::steers(one) && !one.is_ascii_whitespace();
     text.replace(steers, "\u{fffd}")

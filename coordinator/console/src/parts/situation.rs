@@ -54,7 +54,7 @@ pub(crate) fn waits_for(situation: &Situation) -> Html {
                 Some(_) => "the transactions under this named lock",
             },
             WaitsFor::Unspecified => @if let Some(reason) = situation.summary.as_ref().and_then(|summary| summary.reason.as_ref()) {
-                span.soft { "nothing; " (user(&words::roll_back_sentence(reason))) }
+                span.soft { "nothing; it was rolled back because " (user(&words::roll_back_sentence(reason))) }
             },
         }
         @if !situation.problem.is_empty() { span.soft { " – " (user(&situation.problem)) } }

@@ -25,7 +25,6 @@ use crate::{
     id::{BranchId, LockKey, Resource, Xid},
     lock_mode::{LockMode, RowLock},
     state::{LockHolder, LockWaiter, RowLockStatus},
-    transactions::Walk,
 };
 
 /// The result of [`RowLocks::dequeue`]: the removed request, and the waiters that its removal
@@ -66,11 +65,6 @@ impl RowLocks {
 
     pub(crate) fn tickets(&self) -> impl Iterator<Item = (TicketId, &Ticket)> {
         self.tickets.iter().map(|(id, ticket)| (*id, ticket))
-    }
-
-    pub(crate) fn waiters(&self, walk: Walk) -> impl Iterator<Item = Xid> {
-        walk.along(self.waiting_of.range(walk.range()))
-            .map(|(xid, _)| *xid)
     }
 
     pub(crate) fn next_ticket(&self) -> u64 {

@@ -554,6 +554,7 @@ fn database_waits_name_transactions_and_plain_sessions_and_are_escaped() {
         resource: "stock-db".to_owned(),
         waiter: Some(waiter),
         blocker: Some(blocker),
+        ..DatabaseWait::default()
     });
     detail.database_waits = Some(DatabaseWaits {
         waits: waits.into(),

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use accede_core::{After, Branch, Saga, State, Transaction};
+use accede_core::{After, Branch, Saga, State, Transaction, Xid};
 use accede_proto::callback::shown;
 use accede_proto::v1::{
     BranchTimeline, ContendedRow, EffectiveSettings, Empty, GetTransactionRequest, Matches,
@@ -98,7 +98,8 @@ impl OperatorService {
                 .ms(),
             branches: transaction.branches().iter().map(times).collect(),
             steps: steps.collect(),
-            holds_up: state.queued_behind(transaction) as u64,
+            holds_up: state.queued_behind(transaction) as u64
+                + (self.context.lock_waits).held_up_by(transaction.xid(), self.context.clock.at()),
             trace_url: trace_url
                 .map(|(url, id)| url.replace(TRACE_ID, id))
                 .unwrap_or_default(),
@@ -132,14 +133,20 @@ impl OperatorService {
             }
         });
         let rows = rows.collect();
+        let others = self.context.lock_waits.list(None, now.at);
+        let sessions = others
+            .waits
+            .iter()
+            .flat_map(|wait| wait.waiter.iter().chain(&wait.blocker));
+        named.extend(sessions.filter_map(|session| Xid::new(session.xid)));
         let named = named.into_iter().filter_map(|xid| state.transaction(xid));
         Waits {
             rows,
             transactions: named.map(|one| self.situation(state, one, now)).collect(),
             more: all.next().is_some(),
             row_locks: counts.row_locks,
-            waiting_requests: counts.waiting,
-            database_waits: Some(self.context.lock_waits.list(None, now.at)),
+            waiting_requests: self.context.lock_waits.totals(state, now.at).requests,
+            database_waits: Some(others),
         }
     }
 }

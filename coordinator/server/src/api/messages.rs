@@ -13,7 +13,7 @@ use accede_proto::{
 
 use super::{
     operator::{OperatorService, limit},
-    scan::{ScanFilter, scan},
+    scan::scan,
 };
 use crate::wire::convert::{self, Checked, messages::delivery};
 
@@ -23,7 +23,7 @@ impl OperatorService {
         let mut found = ListMessagesResponse::default();
         scan(
             &self.context,
-            ScanFilter::Statuses(&[Status::Committing, Status::STUCK]),
+            &[Status::Committing, Status::STUCK],
             Walk::Up(None),
             |state, transaction| {
                 for branch in transaction.branches() {

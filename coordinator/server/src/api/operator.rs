@@ -21,7 +21,7 @@ use tonic::{Request, Response, Status};
 
 use super::{
     refused,
-    scan::{ScanFilter, scan, statuses},
+    scan::{OPEN, scan, statuses},
 };
 use crate::{
     clock::{self, Moment, millis},
@@ -77,7 +77,7 @@ impl OperatorService {
             forced_writes: log.forced_writes,
             transactions,
             row_locks: counts.row_locks,
-            waiting_requests: counts.waiting,
+            waiting_requests: context.waiting().requests,
             workers: counts.workers,
             agents: Self::agents(orders.agents),
             resources: resources
@@ -133,7 +133,7 @@ impl OperatorService {
         let mut found = ListTransactionsResponse::default();
         scan(
             &self.context,
-            ScanFilter::Statuses(&statuses(&wanted.statuses)),
+            &statuses(&wanted.statuses),
             Walk::Up(Xid::new(wanted.after)),
             |_, transaction| {
                 if now.age(transaction) < wanted.older_than_ms {
@@ -159,24 +159,19 @@ impl OperatorService {
         let limit = limit(wanted.limit);
         let now = self.context.clock.at();
         let mut found = ListRowLocksResponse::default();
-        scan(
-            &self.context,
-            ScanFilter::OPEN,
-            Walk::Up(None),
-            |state, transaction| {
-                for row in state.row_locks_of(transaction.xid()) {
-                    if !wants_row(wanted, only, &row) {
-                        continue;
-                    }
-                    if found.row_locks.len() >= limit {
-                        found.more = true;
-                        return ControlFlow::Break(());
-                    }
-                    found.row_locks.push(row_locks::status(&row, now));
+        scan(&self.context, OPEN, Walk::Up(None), |state, transaction| {
+            for row in state.row_locks_of(transaction.xid()) {
+                if !wants_row(wanted, only, &row) {
+                    continue;
                 }
-                ControlFlow::Continue(())
-            },
-        )
+                if found.row_locks.len() >= limit {
+                    found.more = true;
+                    return ControlFlow::Break(());
+                }
+                found.row_locks.push(row_locks::status(&row, now));
+            }
+            ControlFlow::Continue(())
+        })
         .await;
         found
     }
@@ -332,7 +327,16 @@ pub(super) fn known(state: &State, xid: Xid) -> Result<&Transaction, Status> {
     state
         .transaction(xid)
         .ok_or_else(|| match convert::outcome(state, xid) {
-            Err(refusal) => refusal::status(&refusal),
+            Err(mut refusal) => {
+                // The usual advice is for the application that has begun the transaction.
+                if refusal.code() == v1::refusal::Code::NotBegun {
+                    refusal.message = format!(
+                        "transaction {xid} was never begun here; check the XID, and that this is \
+                         the right coordinator"
+                    );
+                }
+                refusal::status(&refusal)
+            }
             Ok(_) => {
                 Status::internal("the transaction both exists and does not exist; this is a bug")
             }
@@ -346,6 +350,7 @@ pub(super) fn summary(transaction: &Transaction, now: Moment) -> TransactionSumm
         .filter(|branch| !branch.status().is_over())
         .count();
     let decision = transaction.decision();
+    let xa_branches = (transaction.branches().iter()).filter(|it| it.mode() == core::Mode::Xa);
     let modes: BTreeSet<core::Mode> = transaction
         .branches()
         .iter()
@@ -373,6 +378,7 @@ pub(super) fn summary(transaction: &Transaction, now: Moment) -> TransactionSumm
             .map(|mode| convert::mode(mode).into())
             .collect(),
         message: convert::messages::summary(transaction),
+        held: xa_branches.count() == transaction.held().len() && !transaction.held().is_empty(),
     }
 }
 

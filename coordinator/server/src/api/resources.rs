@@ -10,7 +10,7 @@ use bytes::Bytes;
 
 use super::{
     operator::OperatorService,
-    scan::{ScanFilter, scan},
+    scan::{OPEN, scan},
 };
 use crate::{
     api::names,
@@ -32,21 +32,16 @@ impl OperatorService {
             databases.chain(actions).collect()
         };
         let mut open: HashMap<Resource, (u64, u64)> = HashMap::new();
-        scan(
-            &self.context,
-            ScanFilter::OPEN,
-            Walk::Up(None),
-            |_, transaction| {
-                let mut places: Vec<&Resource> = transaction.open_places().collect();
-                places.sort_unstable();
-                for same in places.chunk_by(|a, b| a == b) {
-                    let (transactions, branches) = open.entry(Arc::clone(same[0])).or_default();
-                    *transactions += 1;
-                    *branches += same.len() as u64;
-                }
-                ControlFlow::Continue(())
-            },
-        )
+        scan(&self.context, OPEN, Walk::Up(None), |_, transaction| {
+            let mut places: Vec<&Resource> = transaction.open_places().collect();
+            places.sort_unstable();
+            for same in places.chunk_by(|a, b| a == b) {
+                let (transactions, branches) = open.entry(Arc::clone(same[0])).or_default();
+                *transactions += 1;
+                *branches += same.len() as u64;
+            }
+            ControlFlow::Continue(())
+        })
         .await;
         let mut orders = self.context.orders.snapshot();
         let resources = names.into_iter().map(|(name, database)| {

@@ -6,24 +6,15 @@ use accede_core::{State, Status, Transaction, Walk};
 
 use crate::{context::ServerContext, limits::SCAN_CHUNK, wire::convert};
 
-/// Selects which transactions a scan visits.
-#[derive(Clone, Copy)]
-pub(super) enum ScanFilter<'a> {
-    Statuses(&'a [Status]),
-    WaitingForRows,
-}
-
-impl ScanFilter<'_> {
-    pub(super) const STUCK: Self = Self::Statuses(&[Status::STUCK]);
-    pub(super) const OPEN: Self = Self::Statuses(&[
-        Status::Active,
-        Status::Delegated,
-        Status::PreCommitted,
-        Status::Committing,
-        Status::RollingBack,
-        Status::STUCK,
-    ]);
-}
+pub(super) const STUCK: &[Status] = &[Status::STUCK];
+pub(super) const OPEN: &[Status] = &[
+    Status::Active,
+    Status::Delegated,
+    Status::PreCommitted,
+    Status::Committing,
+    Status::RollingBack,
+    Status::STUCK,
+];
 
 /// The statuses that a request names, or all statuses if it names none.
 pub(super) fn statuses(wire: &[i32]) -> Vec<Status> {
@@ -32,20 +23,17 @@ pub(super) fn statuses(wire: &[i32]) -> Vec<Status> {
     Status::ALL.into_iter().filter(is_named).collect()
 }
 
-/// Calls `visit` for each selected transaction, until `visit` returns `Break`.
+/// Calls `visit` for each transaction with one of these statuses, until `visit` returns `Break`.
 pub(super) async fn scan(
     context: &ServerContext,
-    scan_filter: ScanFilter<'_>,
+    statuses: &[Status],
     mut walk: Walk,
     mut visit: impl FnMut(&State, &Transaction) -> ControlFlow<()>,
 ) {
     loop {
         {
             let state = context.state.read();
-            let mut rest: Box<dyn Iterator<Item = &Transaction>> = match scan_filter {
-                ScanFilter::Statuses(statuses) => Box::new(state.transactions_in(statuses, walk)),
-                ScanFilter::WaitingForRows => Box::new(state.transactions_waiting(walk)),
-            };
+            let mut rest = state.transactions_in(statuses, walk);
             for _ in 0..SCAN_CHUNK {
                 match rest.next() {
                     Some(next) if visit(&state, next).is_continue() => {

@@ -11,7 +11,7 @@ use accede_proto::v1::{Matches, Search, Situation, WaitsFor};
 
 use super::{
     operator::{OperatorService, limit, summary},
-    scan::{ScanFilter, scan, statuses},
+    scan::{STUCK, scan, statuses},
 };
 use crate::{
     clock::{self, Moment},
@@ -30,10 +30,10 @@ impl OperatorService {
         let mut statuses = statuses(&wanted.statuses);
         statuses
             .retain(|status| wanted.waits_for() == WaitsFor::Unspecified || !status.has_ended());
-        let scan_filter = match wanted.waits_for() {
-            WaitsFor::Person => ScanFilter::STUCK,
-            WaitsFor::RowLock => ScanFilter::WaitingForRows,
-            _ => ScanFilter::Statuses(&statuses),
+        let scanned = if wanted.waits_for() == WaitsFor::Person {
+            STUCK
+        } else {
+            &statuses[..]
         };
         let walk = if wanted.newest_first {
             Walk::Down
@@ -44,7 +44,7 @@ impl OperatorService {
         let (mut found, mut last, mut looked_at) = (Matches::default(), 0, 0_usize);
         scan(
             &self.context,
-            scan_filter,
+            scanned,
             walk(Xid::new(wanted.after)),
             |state, transaction| {
                 looked_at += 1;
@@ -88,7 +88,9 @@ impl OperatorService {
             resource,
             ..
         } = wanted;
-        (transaction.name().contains(name) || transaction.message_key() == Some(name))
+        (name.is_empty()
+            || (transaction.name().to_lowercase()).contains(&name.to_lowercase())
+            || transaction.message_key() == Some(name))
             && now.age(transaction) >= wanted.older_than_ms
             && (statuses.is_empty()
                 || statuses.contains(&convert::status(transaction.status()).into()))
@@ -143,13 +145,13 @@ impl OperatorService {
         } else if let Some((resource, holder)) = state.first_wait(transaction.xid()) {
             situation.resource = resource.to_string();
             situation.behind = holder.map_or(0, convert::on_wire);
-        } else if let Some((resource, behind)) = self.database_wait(transaction) {
+        } else if let Some((_, resource, behind)) = self.database_wait(transaction) {
             (situation.resource, situation.behind) = (resource.to_string(), behind);
         }
         situation
     }
 
-    fn database_wait(&self, transaction: &Transaction) -> Option<(Resource, u64)> {
+    fn database_wait(&self, transaction: &Transaction) -> Option<(WaitsFor, Resource, u64)> {
         if transaction.decision().is_some() {
             return None;
         }
@@ -165,8 +167,7 @@ impl OperatorService {
         let own = match state.first_wait(transaction.xid()) {
             _ if transaction.status().has_ended() => return (WaitsFor::Unspecified, None),
             Some(_) => WaitsFor::RowLock,
-            None if self.database_wait(transaction).is_some() => WaitsFor::DatabaseLock,
-            None => WaitsFor::Application,
+            None => (self.database_wait(transaction)).map_or(WaitsFor::Application, |wait| wait.0),
         };
         let of_branches = transaction.branches().iter().filter_map(|branch| {
             Some((

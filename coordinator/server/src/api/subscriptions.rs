@@ -17,7 +17,7 @@ use accede_proto::{
 
 use super::{
     operator::OperatorService,
-    scan::{ScanFilter, scan},
+    scan::{STUCK, scan},
 };
 use crate::{
     api::names,
@@ -33,19 +33,14 @@ impl OperatorService {
     /// Lists all subscriptions with their backlogs.
     pub(super) async fn subscriptions(&self) -> ListSubscriptionsResponse {
         let mut stuck: HashMap<Resource, u64> = HashMap::new();
-        scan(
-            &self.context,
-            ScanFilter::STUCK,
-            Walk::Up(None),
-            |_, transaction| {
-                let branches = transaction.branches().iter();
-                let needs_operator = branches.filter(|b| b.status() == BranchStatus::Stuck);
-                for branch in needs_operator.filter(|_| transaction.is_message()) {
-                    *stuck.entry(Arc::clone(branch.resource())).or_default() += 1;
-                }
-                ControlFlow::Continue(())
-            },
-        )
+        scan(&self.context, STUCK, Walk::Up(None), |_, transaction| {
+            let branches = transaction.branches().iter();
+            let needs_operator = branches.filter(|b| b.status() == BranchStatus::Stuck);
+            for branch in needs_operator.filter(|_| transaction.is_message()) {
+                *stuck.entry(Arc::clone(branch.resource())).or_default() += 1;
+            }
+            ControlFlow::Continue(())
+        })
         .await;
         let now = self.context.clock.moment();
         let state = self.context.state.read();

@@ -11,7 +11,7 @@ use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusHandle, Prometheu
 
 use crate::{
     dispatch::orders::OrderCounts,
-    waits::{KINDS, WaitCounts},
+    waits::{KINDS, Totals, WaitCounts},
 };
 
 mod alerts;
@@ -36,7 +36,7 @@ use table::{
     PROMISES_IMPOSSIBLE, PROMISES_OLDEST, QUEUE, REFUSALS, REFUSED_COPIES, REFUSED_LOGINS,
     REFUSED_WRITES, REGISTRATION_FAILURES, RELOAD_FAILED, REWOUND, ROLLED_BACK, ROW_LOCKS,
     SEGMENTS, SERVER_CHANGES, SESSIONS, SNAPSHOT_INDEX, SPANS, STEPS_OVER, STORE_FAILURES, STUCK,
-    TRANSACTIONS, UNATTACHED, UNDO_MISSING, UPTIME, WAITING, WORKERS,
+    TRANSACTIONS, UNATTACHED, UNDO_MISSING, UPTIME, WAIT_LONGEST, WAITING, WORKERS,
 };
 pub use table::{Kind, Metric, TABLE};
 
@@ -95,6 +95,7 @@ pub(crate) struct Reading {
     pub(crate) counts: Counts,
     pub(crate) messages: MessageReading,
     pub(crate) orders: OrderCounts,
+    pub(crate) waiting: Totals,
     pub(crate) lock_waits: WaitCounts,
     pub(crate) log: LogStats,
     pub(crate) store: StoreReading,
@@ -266,7 +267,8 @@ impl Metrics {
             (&SNAPSHOT_INDEX, log.snapshot_index as f64),
             (&SEGMENTS, log.segments as f64),
             (&ROW_LOCKS, reading.counts.row_locks as f64),
-            (&WAITING, reading.counts.waiting as f64),
+            (&WAITING, reading.waiting.requests as f64),
+            (&WAIT_LONGEST, reading.waiting.longest_ms as f64 / 1_000.0),
             (
                 &PLAIN_WAIT_LONGEST,
                 reading.lock_waits.longest_plain_ms as f64 / 1_000.0,
@@ -345,6 +347,7 @@ mod tests {
             },
             messages: MessageReading::default(),
             orders: OrderCounts::default(),
+            waiting: Totals::default(),
             lock_waits: WaitCounts::default(),
             log,
             store: StoreReading::default(),

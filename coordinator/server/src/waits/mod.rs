@@ -6,6 +6,7 @@
 //! command as a branch that has failed, so the log and the state machine know nothing of this.
 
 mod graph;
+mod listing;
 mod pools;
 mod report;
 mod searches;
@@ -26,14 +27,10 @@ use accede_core::{
 };
 use accede_proto::{
     retryable,
-    v1::{
-        AwaitedWriters, DatabaseSession, DatabaseWait, DatabaseWaits, LockWaitsSeen, PoolAdvice,
-        PoolReport, TurnEvent, Victim, Victims,
-    },
+    v1::{AwaitedWriters, LockWaitsSeen, PoolAdvice, PoolReport, TurnEvent, Victim, Victims},
 };
 use parking_lot::Mutex;
 
-pub(crate) use self::searches::{Place, Search, SearchId, Stage};
 use self::{
     graph::Graph,
     pools::Pools,
@@ -41,19 +38,15 @@ use self::{
     searches::Searches,
     turns::{Turns, View},
 };
+pub(crate) use self::{
+    listing::{KINDS, Totals, WaitCounts},
+    searches::{Place, Search, SearchId, Stage},
+};
 use crate::{
-    limits::{DATABASE_WAITS_KEPT_MS, DATABASE_WAITS_SHOWN, DEADLOCK_REPORT_AGE_MS},
+    limits::{DATABASE_WAITS_KEPT_MS, DEADLOCK_REPORT_AGE_MS},
     victims::DeadlockVictims,
     wire::output::Output,
 };
-
-/// The kinds of waits that the metrics count: who waits, and for whom.
-pub(crate) const KINDS: [&str; 4] = [
-    "global_for_global",
-    "global_for_plain",
-    "plain_for_global",
-    "plain_for_plain",
-];
 
 /// The agents' latest reports.
 #[derive(Default)]
@@ -72,16 +65,6 @@ struct Table {
     searches: Searches,
     /// The open transactions that have met a duplicate key in a hidden row.
     duplicates: HashSet<Xid>,
-}
-
-/// The waits in all databases, for the metrics.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct WaitCounts {
-    /// The waiting sessions, in the order of [`KINDS`]. One that waits for both kinds counts as
-    /// waiting for a global transaction.
-    pub(crate) sessions: [u64; KINDS.len()],
-    /// The longest wait of a plain session for a global transaction.
-    pub(crate) longest_plain_ms: u64,
 }
 
 impl LockWaits {
@@ -154,72 +137,6 @@ impl LockWaits {
     /// Forgets everything after a leadership change.
     pub(crate) fn clear(&self) {
         *self.table.lock() = Table::default();
-    }
-
-    /// A database in which a transaction waits, and the transaction that it waits for there, or 0
-    /// for a plain session.
-    pub(crate) fn first_wait(&self, xid: Xid, now: Timestamp) -> Option<(Resource, u64)> {
-        let table = self.table.lock();
-        let current = latest(&table.reports, now, DATABASE_WAITS_KEPT_MS);
-        let in_database = current.into_iter().find_map(|report| {
-            let blockers = report.blockers(report.waiter_of(xid)?);
-            let behind = blockers.map(|blocker| blocker.xid).max()?;
-            Some((Arc::clone(&report.resource), behind))
-        });
-        in_database
-            .or_else(|| table.turns.first_wait(xid))
-            .or_else(|| table.searches.first_wait(xid))
-    }
-
-    /// The waits of a transaction and of those that it blocks, or all waits.
-    pub(crate) fn list(&self, of: Option<Xid>, now: Timestamp) -> DatabaseWaits {
-        let table = self.table.lock();
-        let mut all = Vec::new();
-        for report in latest(&table.reports, now, DATABASE_WAITS_KEPT_MS) {
-            let ahead = of.map(|xid| report.ahead_of(xid)).unwrap_or_default();
-            for (waiter, blocker) in report.pairs() {
-                let is_ahead = ahead.contains(&waiter.id);
-                if is_ahead || of.is_none_or(|xid| blocker.xid == xid.get()) {
-                    all.push((is_ahead, report, waiter, blocker));
-                }
-            }
-        }
-        all.sort_by_key(|(is_ahead, _, waiter, blocker)| {
-            let longest = Reverse(waiter.waiting_for_ms);
-            (!is_ahead, longest, waiter.id, blocker.id)
-        });
-        let shown = all.iter().take(DATABASE_WAITS_SHOWN);
-        let waits = shown.map(|(_, report, waiter, blocker)| DatabaseWait {
-            resource: report.resource.to_string(),
-            waiter: Some(without_blockers(waiter)),
-            blocker: Some(without_blockers(blocker)),
-        });
-        let for_pool = of.and_then(|xid| table.pools.describe(xid, now));
-        let mut for_rows = table.turns.describe(of, now);
-        for_rows.extend(table.searches.describe(of, now));
-        let more = |count: usize| count.saturating_sub(DATABASE_WAITS_SHOWN) as u64;
-        let more = more(all.len()) + more(for_rows.len());
-        for_rows.truncate(DATABASE_WAITS_SHOWN);
-        DatabaseWaits {
-            waits: for_pool.into_iter().chain(for_rows).chain(waits).collect(),
-            more,
-        }
-    }
-
-    pub(crate) fn counts(&self, now: Timestamp) -> WaitCounts {
-        let (table, mut counts) = (self.table.lock(), WaitCounts::default());
-        for report in latest(&table.reports, now, DATABASE_WAITS_KEPT_MS) {
-            for waiter in report.sessions() {
-                let Some(behind) = report.blockers(waiter).map(|one| one.xid).max() else {
-                    continue;
-                };
-                counts.sessions[2 * usize::from(waiter.xid == 0) + usize::from(behind == 0)] += 1;
-                if waiter.xid == 0 && behind != 0 {
-                    counts.longest_plain_ms = counts.longest_plain_ms.max(waiter.waiting_for_ms);
-                }
-            }
-        }
-        counts
     }
 }
 
@@ -386,13 +303,6 @@ fn latest(
     });
     all.dedup_by_key(|report| Arc::clone(&report.resource));
     all
-}
-
-fn without_blockers(session: &DatabaseSession) -> DatabaseSession {
-    DatabaseSession {
-        blocked_by: Vec::new(),
-        ..session.clone()
-    }
 }
 
 /// The text that an agent or the deadlock detection gave for a rollback.

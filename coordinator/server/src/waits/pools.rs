@@ -7,6 +7,7 @@ use std::{
 
 use accede_core::{State, Timestamp, Xid};
 use accede_proto::v1::{DatabaseSession, DatabaseWait, PoolAdvice, PoolReport};
+use accede_proto::waits::AT_POOL;
 
 use super::{report::Report, searches::Searches, turns::Turns};
 use crate::limits::{POOL_PATIENCE_MS, POOL_WAITS_KEPT_MS, REPORTED_POOL_USERS};
@@ -123,18 +124,27 @@ impl Pools {
     }
 
     /// A transaction's wait for a pool, for operators. It has no single blocker.
-    pub(super) fn describe(&self, xid: Xid, now: Timestamp) -> Option<DatabaseWait> {
-        let Wait { pool, since } = self.wait_of(xid, now)?;
-        Some(DatabaseWait {
-            resource: pool.name.clone(),
-            waiter: Some(DatabaseSession {
-                xid: xid.get(),
-                lock: format!("one of the {} connections", pool.size),
-                waiting_for_ms: now.since(*since),
-                ..DatabaseSession::default()
-            }),
-            blocker: None,
-        })
+    pub(super) fn describe(&self, of: Option<Xid>, now: Timestamp) -> Vec<DatabaseWait> {
+        let mut waiters = of.map_or_else(
+            || Vec::from_iter(self.waits.keys().copied()),
+            |xid| vec![xid],
+        );
+        waiters.sort_unstable();
+        let describe = |xid: Xid| {
+            let Wait { pool, since } = self.wait_of(xid, now)?;
+            Some(DatabaseWait {
+                resource: pool.name.clone(),
+                waiter: Some(DatabaseSession {
+                    xid: xid.get(),
+                    state: AT_POOL.to_owned(),
+                    lock: format!("one of the {} connections", pool.size),
+                    waiting_for_ms: now.since(*since),
+                    ..DatabaseSession::default()
+                }),
+                ..DatabaseWait::default()
+            })
+        };
+        waiters.into_iter().filter_map(describe).collect()
     }
 
     /// The transactions that use a pool for which this one has been waiting for a while.

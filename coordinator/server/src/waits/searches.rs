@@ -272,6 +272,7 @@ impl Searches {
                     ..session(searcher)
                 }),
                 blocker: Some(session(writer.get())),
+                ..DatabaseWait::default()
             })
         };
         self.waiting.iter().filter_map(describe).collect()

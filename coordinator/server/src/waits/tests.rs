@@ -5,7 +5,7 @@ use accede_core::{
     RequestId, RowLock, TakeOffice, WallTime,
 };
 
-use accede_proto::v1::{AwaitWriters, await_writers};
+use accede_proto::v1::{AwaitWriters, DatabaseSession, DatabaseWaits, WaitsFor, await_writers};
 
 use super::*;
 use crate::limits::LOCAL_DEADLOCK_MS;
@@ -305,7 +305,7 @@ fn waits_are_counted_once_for_all_proxies_of_a_database_and_expire() {
     assert_eq!([None, Some(one), Some(other)].map(listed), [3, 2, 2]);
     assert_eq!(
         world.waits.first_wait(one, world.now),
-        Some(("a".into(), 0))
+        Some((WaitsFor::DatabaseLock, "a".into(), 0))
     );
 
     let later = world.now.plus(DATABASE_WAITS_KEPT_MS + 1);
@@ -437,7 +437,7 @@ fn search_that_arrives_as_an_equal_one_goes_on_waits_for_its_write() {
     assert_eq!(world.outcome_of_search(second), None);
     assert_eq!(
         world.waits.first_wait(second, world.now),
-        Some(("a".into(), first.get()))
+        Some((WaitsFor::RowLock, "a".into(), first.get()))
     );
 }
 

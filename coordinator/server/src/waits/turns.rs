@@ -4,7 +4,7 @@
 //! Turns are only advice, so they live in the leader's memory and are never logged. An agent waits for
 //! a response only if it knows of a rival, or has been told that the table is busy.
 
-use std::{cmp::Reverse, collections::HashMap, sync::Arc};
+use std::{collections::HashMap, sync::Arc};
 
 use accede_core::{
     LockKey, Resource, State, Status, Timestamp, Whereabouts, Xid,
@@ -240,19 +240,16 @@ impl Turns {
         self.queues.involving(xid).any(|(_, queue)| is_ahead(queue))
     }
 
-    /// One wait for each queue, or for each that involves a transaction, the longest first. It is that
-    /// transaction's own wait, or else the first waiter's.
+    /// The waits in all queues, the longest first. Or a transaction's own, and those in the queues that it holds up.
     pub(super) fn describe(&self, of: Option<Xid>, now: Timestamp) -> Vec<DatabaseWait> {
-        let mut queues = match of {
+        let queues = match of {
             Some(xid) => Vec::from_iter(self.queues.involving(xid)),
             None => Vec::from_iter(self.queues.awaited()),
         };
-        queues.sort_by_key(|(_, queue)| Reverse(queue.waiters.len()));
-        let describe = |(row, queue): (&Row, &Queue)| {
-            let own = of.and_then(|xid| waiter_of(queue, xid));
-            let waiter = own.or(queue.waiters.front())?;
+        let mut waits = Vec::new();
+        for (row, queue) in queues {
             let (table, length) = (&queue.table, queue.waiters.len());
-            Some(DatabaseWait {
+            let describe = |waiter: &Waiter| DatabaseWait {
                 resource: row.resource.to_string(),
                 waiter: Some(DatabaseSession {
                     lock: format!("its turn at a row of {table}, in a queue of {length}"),
@@ -260,9 +257,21 @@ impl Turns {
                     ..session(Some(waiter.writer))
                 }),
                 blocker: Some(holder(queue)),
-            })
-        };
-        queues.into_iter().filter_map(describe).collect()
+                row: row.key.to_vec().into(),
+                queue_length: u32::try_from(length).unwrap_or(u32::MAX),
+            };
+            match of.and_then(|xid| waiter_of(queue, xid)) {
+                Some(own) => waits.push((false, own.since, describe(own))),
+                None => waits.extend(
+                    queue
+                        .waiters
+                        .iter()
+                        .map(|it| (true, it.since, describe(it))),
+                ),
+            }
+        }
+        waits.sort_by_key(|&(is_behind, since, _)| (is_behind, since));
+        waits.into_iter().map(|(.., wait)| wait).collect()
     }
 }
 

@@ -180,8 +180,8 @@ impl Report {
         self.difference.truncate(end);
         PhaseTwoError::Stuck {
             reason: format!(
-                "{mismatches} of the branch's rows were changed by a writer that takes no row \
-                 locks (a dirty write); review the difference, then repair with apply (undo \
+                "a writer that takes no row locks has changed {mismatches} of the branch's rows \
+                 (a dirty write); review the difference, then repair with apply (undo \
                  them anyway) or accept (keep them)"
             ),
             difference: self.difference,

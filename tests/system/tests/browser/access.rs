@@ -102,8 +102,9 @@ async fn console_permissions_follow_the_users_role() -> Result<()> {
     answers(repair(&bob, "x"), 403, "needs the role operate").await?;
     answers(repair(&ann, "+"), 400, "who requests it and why").await?;
     answers(repair(&ann, "x"), 303, "").await?;
-    answers(repair(&ann, "x"), 409, "Nothing was changed").await?;
-    answers(look(&bob), 200, "ann ran `skip`").await?;
+    answers(repair(&ann, "x"), 303, "").await?;
+    answers(repair(&ann, "y"), 409, "Nothing was changed").await?;
+    answers(look(&bob), 200, "ann ran <code>skip</code>").await?;
 
     answers(
         http.post(format!("{console}/logout"))
@@ -212,5 +213,5 @@ async fn console_works_over_tls_with_a_login_and_as_a_separate_process() -> Resu
             .status()
             == 403
     );
-    until(async || answers(repair(), 200, "ann ran `skip`").await).await
+    until(async || answers(repair(), 200, "ann ran <code>skip</code>").await).await
 }

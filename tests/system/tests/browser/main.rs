@@ -13,6 +13,7 @@ mod rendering;
 mod repair;
 mod shop;
 mod traces;
+mod waits;
 
 use std::time::Duration;
 

@@ -20,6 +20,22 @@ pub(crate) struct Proxy {
     pub(crate) http: SocketAddr,
     direct: PgConnection,
     proxied: PgConnection,
+    options: PgConnectOptions,
+}
+
+/// Begins a transaction, and joins a connection to it.
+async fn join(shop: &Shop, name: &str, connection: &mut PgConnection) -> Result<u64> {
+    let mut transactions = TransactionsClient::connect(shop.url.clone()).await?;
+    let begin = BeginRequest {
+        name: name.into(),
+        timeout_ms: 600_000,
+        parent: 0,
+        require_proof: false,
+    };
+    let xid = transactions.begin(begin).await?.into_inner().xid;
+    let join = AssertSqlSafe(format!("SET accede.xid = '{xid:016x}'"));
+    raw_sql(join).execute(connection).await?;
+    Ok(xid)
 }
 
 impl Proxy {
@@ -52,22 +68,22 @@ impl Proxy {
             http,
             direct,
             proxied: PgConnection::connect_with(&options).await?,
+            options,
         })
     }
 
     /// Begins a transaction, and writes in it.
     pub(crate) async fn write(&mut self, shop: &Shop) -> Result<u64> {
-        let mut transactions = TransactionsClient::connect(shop.url.clone()).await?;
-        let begin = BeginRequest {
-            name: "order".into(),
-            timeout_ms: 600_000,
-            parent: 0,
-            require_proof: false,
-        };
-        let xid = transactions.begin(begin).await?.into_inner().xid;
-        let join = AssertSqlSafe(format!("SET accede.xid = '{xid:016x}'"));
-        raw_sql(join).execute(&mut self.proxied).await?;
+        let xid = join(shop, "order", &mut self.proxied).await?;
         raw_sql(TAKE).execute(&mut self.proxied).await?;
+        Ok(xid)
+    }
+
+    /// Begins a transaction whose write of the same row waits in the background.
+    pub(crate) async fn queue(&self, shop: &Shop) -> Result<u64> {
+        let mut connection = PgConnection::connect_with(&self.options).await?;
+        let xid = join(shop, "waiter", &mut connection).await?;
+        tokio::spawn(async move { sqlx::Executor::execute(&mut connection, TAKE).await });
         Ok(xid)
     }
 

@@ -41,7 +41,7 @@ async fn stuck_alert_appears_live_and_clears_after_a_repair() -> Result<()> {
     browser.sees("Stuck 2").await?;
     browser.press(" 812\r").await?;
     browser
-        .sees("ann ran `apply` on branch 2: ticket 812")
+        .sees("ann ran apply on branch 2: ticket 812")
         .await?;
     browser.sees("How it ended").await?;
     is_undone(&shop, xid).await?;
@@ -84,6 +84,25 @@ async fn repair_works_without_javascript() -> Result<()> {
     browser.sees("on branch 2: Grüße & 100%").await?;
     ensure!(browser.complaints.is_empty(), "{:?}", browser.complaints);
     is_undone(&shop, xid).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn double_click_shows_the_repair_that_it_has_made() -> Result<()> {
+    let (shop, mut browser) = tokio::try_join!(Shop::open(&[]), Browser::start())?;
+    let xid = shop.stuck("place-order").await?;
+    browser.open(&format!("{}/console", shop.url)).await?;
+    choose(&mut browser).await?;
+    browser.press("twice").await?;
+    // The first click has arrived, but the browser has not shown its response.
+    let click = "fetch(document.activeElement.form.getAttribute('action'), \
+        { method: 'POST', body: new URLSearchParams(new FormData(document.activeElement.form)) }); true";
+    browser
+        .run("document.getElementById('pause').click()")
+        .await?;
+    browser.run(click).await?;
+    is_undone(&shop, xid).await?;
+    browser.press("\r").await?;
+    browser.sees("ann ran apply on branch 2: twice").await
 }
 
 #[tokio::test(flavor = "multi_thread")]

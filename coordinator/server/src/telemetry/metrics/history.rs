@@ -40,6 +40,7 @@ pub(super) struct Sample {
     pub(super) late_retries: u64,
     pub(super) registration_failures: u64,
     pub(super) waiting: u64,
+    pub(super) longest_wait_ms: u64,
     pub(super) longest_plain_wait_ms: u64,
     pub(super) members_missing: usize,
     pub(super) oldest_message_ms: u64,
@@ -68,6 +69,7 @@ impl Sample {
         let databases = databases::counts(context);
         let outboxes = context.outbox_reports();
         let state = context.state.read();
+        let waiting = context.lock_waits.totals(&state, now.at);
         let ages = state
             .subscriptions()
             .map(|(_, _, one)| backlog::oldest_ms(&state, one, now));
@@ -84,7 +86,8 @@ impl Sample {
             refused_writes: context.processes.refused_writes(),
             late_retries: metrics.late_retries.total(),
             registration_failures: metrics.registration_failures.total(),
-            waiting: state.counts().waiting,
+            waiting: waiting.requests,
+            longest_wait_ms: waiting.longest_ms,
             longest_plain_wait_ms: context.lock_waits.counts(now.at).longest_plain_ms,
             members_missing: voters - present,
             oldest_message_ms: ages.max().unwrap_or_default(),

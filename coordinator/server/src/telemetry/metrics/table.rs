@@ -237,7 +237,13 @@ pub(super) const WAITING: Metric = gauge(
     "accede_waiting_requests",
     "",
     "requests",
-    "Requests waiting for row locks.",
+    "Requests that wait for a row lock, a turn at a row, undecided rows, a database lock or a pool's connection.",
+);
+pub(super) const WAIT_LONGEST: Metric = gauge(
+    "accede_wait_longest_seconds",
+    "",
+    "seconds",
+    "The longest current wait of those requests, apart from waits for named locks.",
 );
 pub(super) const DATABASE_WAITS: Metric = gauge(
     "accede_database_waits",
@@ -487,6 +493,7 @@ pub const TABLE: &[Metric] = &[
     SEGMENTS,
     ROW_LOCKS,
     WAITING,
+    WAIT_LONGEST,
     DATABASE_WAITS,
     PLAIN_WAIT_LONGEST,
     DEADLOCKS,
