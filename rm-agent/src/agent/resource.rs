@@ -13,8 +13,9 @@ use std::{
 use accede_link::session::ClusterId;
 use accede_proto::{Xid, v1::Refusal};
 use parking_lot::Mutex;
-use tokio::sync::watch;
+use tokio::{sync::watch, time::sleep};
 
+use super::limits::{FIRST_VERDICT, RELAY_PAUSE};
 use crate::registrar::held::HeldBranches;
 
 /// The state of a resource.
@@ -212,15 +213,25 @@ impl Resource {
         )
     }
 
-    /// If the database is unavailable, waits for it, and then briefly for the coordinator's verdict.
+    /// If the database is unavailable or a standby, waits for it, and then briefly for the coordinator's verdict.
     pub(super) async fn until_judged(&self) {
-        let is_unavailable =
-            |state: &ResourceState| matches!(state, ResourceState::Unavailable { .. });
-        let (mut state, mut verdict) = (self.state(), self.verdict());
-        if is_unavailable(&state.borrow()) {
-            drop(state.wait_for(|state| !is_unavailable(state)).await);
-            let judged = verdict.wait_for(|verdict| *verdict != Verdict::None);
-            drop(tokio::time::timeout(super::limits::FIRST_VERDICT, judged).await);
+        let is_down = || {
+            matches!(*self.state.borrow(), ResourceState::Unavailable { .. })
+                || self.outage.lock().is_some()
+        };
+        let mut verdict = self.verdict();
+        let judged = verdict.wait_for(|verdict| *verdict != Verdict::None);
+        let given_up = async {
+            if is_down() {
+                while is_down() {
+                    sleep(RELAY_PAUSE).await;
+                }
+                sleep(FIRST_VERDICT).await;
+            }
+        };
+        tokio::select! {
+            _ = judged => {}
+            () = given_up => {}
         }
     }
 

@@ -94,7 +94,7 @@ async fn confirmation_page(visit: &Visit, viewer: &Viewer) -> Answer<Page> {
         html! { @for line in selection.describe() { p.why { (parts::sentence(&line)) } } };
     let confirmation = branches.iter().max().map(|&(through, _)| Confirmation {
         through,
-        fingerprint: fingerprint((verb, &branches)),
+        fingerprint: fingerprint((verb, selection.identity())),
         label: format!("{verb} {}", text::count(branches.len() as u64, "message")),
     });
     let body = html! { h1 #title { (TITLE) } (form(ADDRESS, &filters, &selected, (confirmation, viewer))) };
@@ -104,7 +104,7 @@ async fn confirmation_page(visit: &Visit, viewer: &Viewer) -> Answer<Page> {
 async fn execute(visit: Visit, body: String) -> Answer<Outcome> {
     let submitted: RepairForm = visit::form(&body)?;
     let selection = submitted.select(&visit, submitted.through).await?;
-    let selected = fingerprint((submitted.verb.word(), &selection.branches()));
+    let selected = fingerprint((submitted.verb.word(), selection.identity()));
     is_confirmed(selected, submitted.fingerprint)?;
     let by = operator_name(&visit.viewer().await?, &submitted.by);
     let repaired = selection.repair(&visit, &by, submitted.reason.trim()).await;

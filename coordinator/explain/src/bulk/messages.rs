@@ -93,6 +93,12 @@ impl Selection {
             .collect()
     }
 
+    /// Differs from that of an earlier selection if any of its messages has been tried again since.
+    pub fn identity(&self) -> Vec<(u64, u32, u32)> {
+        let messages = self.messages.iter();
+        Vec::from_iter(messages.map(|it| (it.xid, it.branch, it.attempts)))
+    }
+
     /// Returns the lines of text that describe the selected messages to the operator for
     /// confirmation.
     pub fn describe(&self) -> Vec<String> {

@@ -133,6 +133,10 @@ impl Reader {
             if by_key.is_empty() {
                 continue;
             }
+            // The lease is given up only at its next renewal.
+            if self.database.is_copy() {
+                return Err("this database may be a copy, so it receives no messages".into());
+            }
             let keys: Vec<&str> = by_key.keys().map(String::as_str).collect();
             let parked = self.tables.parked_keys(&self.subscription, &keys).await?;
             let work = by_key

@@ -149,6 +149,7 @@ impl Relay {
             });
             sleep(RELAY_NO_TABLE).await;
         }
+        self.database.until_judged().await;
         let mut pause = RELAY_IDLE_FIRST;
         loop {
             let ready = self.ready().await;

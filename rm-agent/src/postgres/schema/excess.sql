@@ -7,7 +7,7 @@ tables AS (
   SELECT c.* FROM log, accedes JOIN pg_class c ON c.oid = accedes.id
   WHERE c.relnamespace = log.relnamespace AND c.relname NOT LIKE 'accede\_log%'),
 own AS (
-  SELECT c.oid, c.relname, c.relacl, format('%s.%I', c.relnamespace::regnamespace, c.relname) AS name,
+  SELECT c.oid, c.relname, c.relkind, c.relacl, format('%s.%I', c.relnamespace::regnamespace, c.relname) AS name,
     -- These hold the service's rows and messages.
     c.relname IN ('undo_log', 'accede_outbox', 'accede_unsettled', 'accede_parked') AS is_sensitive
   FROM pg_class c
@@ -58,26 +58,30 @@ abilities AS (
   SELECT r.*, r.oid IN (SELECT oid FROM used) AS is_used,
     NOT EXISTS (SELECT FROM service) OR EXISTS (
       SELECT FROM service t WHERE has_any_column_privilege(r.oid, t.oid, 'INSERT, UPDATE')
-        OR has_table_privilege(r.oid, t.oid, 'DELETE')) AS writes,
-    -- Nobody needs a grant on the checkpoint, so that comes from default privileges or ON ALL TABLES.
-    r.oid = 0 OR EXISTS (
-      SELECT FROM granted WHERE grantee = r.oid
-        AND (relname = 'accede_checkpoint' OR relname = 'accede_relay' AND r.oid NOT IN (SELECT oid FROM used))) AS has_blanket_grant
+        OR has_table_privilege(r.oid, t.oid, 'DELETE')) AS writes
   FROM readers_of_all r),
+-- Nobody needs a privilege on the checkpoint, so one there comes from default privileges or ON ALL TABLES.
+blanket AS (
+  SELECT grantee, privilege FROM granted
+  WHERE grantee = 0 OR relname = 'accede_checkpoint' OR relname = 'accede_relay' AND grantee NOT IN (SELECT oid FROM used)),
+sourced AS (
+  SELECT g.*, EXISTS (
+    SELECT FROM blanket b WHERE b.grantee = g.grantee AND (b.privilege = g.privilege OR g.relkind = 'S')) AS is_blanket
+  FROM granted g),
 judged AS (
   SELECT g.*, holder.oid AS holder, holder.name AS holder_name, holder.is_used AND holder.writes AS is_service,
     CASE
       -- Somebody has chosen this table. Agents and relays delete the rows that they read.
-      WHEN NOT grantee.has_blanket_grant THEN privilege <> 'SELECT' OR NOT is_sensitive OR holder.reads_all
-        OR has_table_privilege(g.grantee, g.oid, 'DELETE')
+      WHEN privilege = 'SELECT' AND EXISTS (
+        SELECT FROM sourced s WHERE (s.grantee, s.oid, s.privilege) = (g.grantee, g.oid, 'DELETE') AND NOT s.is_blanket) THEN true
+      WHEN NOT is_blanket THEN privilege <> 'SELECT' OR NOT is_sensitive OR holder.reads_all
       WHEN NOT holder.is_used THEN false
       WHEN holder.reads_all THEN privilege = 'SELECT' OR holder.writes
       WHEN NOT holder.writes OR relname = 'accede_checkpoint' THEN false
       -- A service behind the proxy writes undo records and messages, but never reads them.
       ELSE privilege = 'INSERT' OR NOT is_sensitive AND privilege NOT IN ('TRUNCATE', 'TRIGGER')
     END AS is_allowed
-  FROM granted g JOIN holders h USING (grantee) JOIN abilities holder ON holder.oid = h.oid
-  JOIN abilities grantee ON grantee.oid = g.grantee),
+  FROM sourced g JOIN holders h USING (grantee) JOIN abilities holder ON holder.oid = h.oid),
 excess AS (SELECT * FROM judged WHERE holder = grantee AND NOT is_allowed),
 -- A login may be entitled to what its group loses.
 changes AS (

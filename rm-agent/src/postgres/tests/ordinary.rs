@@ -202,3 +202,24 @@ async fn statements_of_a_script_share_an_implicit_transaction() {
         );
     }
 }
+
+#[tokio::test]
+async fn write_after_a_canceled_script_commits_on_its_own() {
+    let f = Fixture::new(STOCK).await;
+    let mut holder = f.pool.plain().begin().await.expect("begins");
+    let hold = sqlx::raw_sql(TAKE_OTHER).execute(&mut *holder);
+    hold.await.expect("locks");
+    local(async {
+        let mut connection = f.pool.acquire().await.expect("connects");
+        let script = sqlx::AssertSqlSafe(format!("{TAKE}; {TAKE_OTHER}; COMMIT"));
+        let blocked = sqlx::raw_sql(script).execute(&mut *connection);
+        let canceled = tokio::time::timeout(Duration::from_millis(200), blocked).await;
+        assert!(canceled.is_err(), "{canceled:?}");
+        holder.rollback().await.expect("unlocks");
+        let write = sqlx::raw_sql(TAKE).execute(&mut *connection);
+        write.await.expect("writes");
+    })
+    .await;
+    let counts = f.numbers("SELECT count::int8 FROM stock ORDER BY product");
+    assert_eq!(counts.await, [9, 20]);
+}

@@ -100,7 +100,8 @@ async fn no_role_gets_more_from_accedes_tables_than_from_the_services() -> Resul
         ALTER DEFAULT PRIVILEGES GRANT ALL ON TABLES TO stranger";
     // The tables exist already, as after an upgrade.
     let tables = schema(&["print", url])?;
-    let relay = "GRANT SELECT, UPDATE, DELETE ON accede_outbox TO relay";
+    let relay = "GRANT SELECT ON ALL TABLES IN SCHEMA public TO relay;
+        GRANT SELECT, UPDATE, DELETE ON accede_outbox TO relay";
     run_as(url, "postgres", &format!("{before}; {tables}; {relay}")).await?;
     assert_eq!(abilities(url, "anon").await?, "rwp");
     for words in [
@@ -111,7 +112,7 @@ async fn no_role_gets_more_from_accedes_tables_than_from_the_services() -> Resul
         let text = String::from_utf8(output.stdout)?;
         ensure!(
             output.status.code() == Some(1)
-                && text.contains("hides: anon, readers, stranger, tenant."),
+                && text.contains("hides: anon, readers, relay, stranger, tenant."),
             "{text}"
         );
     }
@@ -125,6 +126,7 @@ async fn no_role_gets_more_from_accedes_tables_than_from_the_services() -> Resul
         ("analyst", ""),
         ("backup", "r"),
         ("stranger", ""),
+        ("relay", ""),
     ] {
         assert_eq!(abilities(url, role).await?, expected, "{role}");
     }
@@ -132,8 +134,8 @@ async fn no_role_gets_more_from_accedes_tables_than_from_the_services() -> Resul
     schema(&["check", url])?;
     schema(&["check", &url.replace("postgres@", "app@")])?;
 
-    // The printed statement makes a restricted role an agent's for good.
-    let grant = created["revoked_privileges"][3]["grant_for_agent"].as_str();
+    // The printed statement makes a restricted role an agent's.
+    let grant = created["revoked_privileges"][4]["grant_for_agent"].as_str();
     run_as(url, "postgres", grant.expect("the tenant's")).await?;
     ensure!(!schema(&["create", url])?.contains("Revoked"));
     schema(&["check", &url.replace("postgres@", "tenant@")])?;

@@ -5,7 +5,10 @@ use futures_util::TryStreamExt as _;
 use super::{AtConnection, Statement, Verb};
 use crate::{
     at::access::Syntax,
-    engine::dialect::{Dialect, Step},
+    engine::{
+        dialect::{Dialect, Step},
+        transaction::autocommit::OneTransaction,
+    },
 };
 
 impl<DB: Dialect> AtConnection<DB> {
@@ -17,33 +20,58 @@ impl<DB: Dialect> AtConnection<DB> {
         if DB::SYNTAX != Syntax::Postgres {
             return self.run_each(pieces).await;
         }
-        let (mut steps, mut is_implicit) = (Vec::new(), false);
+        let mut steps = Vec::new();
+        let mut script = Script {
+            connection: self,
+            is_implicit: false,
+        };
         for piece in pieces {
             if Verb::of::<DB>(piece.sql.as_str()).controls_transaction() {
-                is_implicit = false;
-            } else if self.autocommits {
-                self.reset().await?;
-                (self.autocommits, is_implicit) = (false, true);
+                script.is_implicit = false;
+            } else if script.connection.autocommits {
+                script.connection.reset().await?;
+                (script.connection.autocommits, script.is_implicit) = (false, true);
             }
+            let connection = &mut *script.connection;
             let run = async {
-                Box::pin(self.start(piece))
-                    .await?
-                    .try_collect::<Vec<_>>()
-                    .await
+                let own = Box::pin(connection.start(piece)).await?;
+                own.try_collect::<Vec<_>>().await
             };
             match run.await {
                 Ok(own) => steps.extend(own),
-                Err(error) if is_implicit => {
+                Err(error) => {
                     // The connection is closed if this fails, which rolls back as well.
-                    let _ = self.end_by_statement(Verb::Rollback).await;
+                    let _ = script.end_implicit(Verb::Rollback).await;
                     return Err(error);
                 }
-                Err(error) => return Err(error),
             }
         }
-        if is_implicit {
-            self.end_by_statement(Verb::Commit).await?;
-        }
+        script.end_implicit(Verb::Commit).await?;
         Ok(steps)
+    }
+}
+
+/// Switches autocommit back on if a script is canceled in its implicit transaction. The next statement then
+/// rolls that back, instead of joining it.
+struct Script<'c, DB: Dialect> {
+    connection: &'c mut AtConnection<DB>,
+    is_implicit: bool,
+}
+
+impl<DB: Dialect> Script<'_, DB> {
+    async fn end_implicit(&mut self, verb: Verb) -> Result<(), sqlx::Error> {
+        if self.is_implicit {
+            self.connection.end_by_statement(verb).await?;
+            self.is_implicit = false;
+        }
+        Ok(())
+    }
+}
+
+impl<DB: Dialect> Drop for Script<'_, DB> {
+    fn drop(&mut self) {
+        if self.is_implicit {
+            drop(OneTransaction(self.connection));
+        }
     }
 }
