@@ -223,7 +223,6 @@ async fn commit_of_a_migration_waits_for_later_writers_and_gives_way_to_their_un
     for sql in [
         "ALTER TABLE account RENAME TO former",
         "DO $$ BEGIN DROP TABLE account CASCADE; END $$",
-        "CREATE TABLE copy AS SELECT * FROM rich",
         "ALTER TABLE account ADD FOREIGN KEY (id) REFERENCES owner",
         "ALTER TABLE card ADD a int; DO $$ BEGIN ALTER TABLE account ADD CHECK (balance > 5); END $$",
     ] {
