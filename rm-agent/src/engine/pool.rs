@@ -300,7 +300,6 @@ impl<DB: Dialect> AtPool<DB> {
         if !DB::refuses_write(&error, alone) {
             return error;
         }
-        // SQLite accepts the quotes of MySQL.
         self.refuse_write(written_table(sql, DB::SYNTAX))
     }
 

@@ -53,7 +53,7 @@ pub struct ExcessPrivileges {
     pub statements: Vec<String>,
     /// Whether those concern only Accede's tables, so that [`create`](crate::schema::create) runs them.
     pub is_revocable: bool,
-    /// The statement that gives them back for good, if the role may be an agent's.
+    /// The statement that gives them back by name, if the role may be an agent's.
     pub grant_for_agent: Option<String>,
 }
 
