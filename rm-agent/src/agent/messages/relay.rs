@@ -8,6 +8,7 @@
 
 use std::{
     collections::{HashMap, HashSet},
+    pin::pin,
     sync::{Arc, atomic::Ordering},
     time::{Duration, Instant},
 };
@@ -149,7 +150,7 @@ impl Relay {
             });
             sleep(RELAY_NO_TABLE).await;
         }
-        self.database.until_judged().await;
+        self.until_judged().await;
         let mut pause = RELAY_IDLE_FIRST;
         loop {
             let ready = self.ready().await;
@@ -186,6 +187,16 @@ impl Relay {
                     sleep(RELAY_PAUSE).await;
                 }
             }
+        }
+    }
+
+    /// A database that takes no writes gets no verdict, so this reports meanwhile why nothing is sent.
+    async fn until_judged(&mut self) {
+        let database = Arc::clone(&self.database);
+        let mut judged = pin!(database.until_judged());
+        while timeout(RELAY_PAUSE, &mut judged).await.is_err() {
+            let checked = self.check_delete().await;
+            self.report(checked.err().as_ref());
         }
     }
 
