@@ -45,6 +45,8 @@ pub struct Options {
 pub(super) struct Transaction {
     pub(super) began: Instant,
     pub(super) level: Isolation,
+    /// When it was sent the statement that takes its first snapshot.
+    pub(super) snapshot: Option<Instant>,
     /// A local transaction has committed in it.
     pub(super) has_committed: bool,
     /// A local transaction has rolled back in it, wholly or to a savepoint.
@@ -161,16 +163,12 @@ impl<L> Branch<L> {
         Some(self.transaction?.level)
     }
 
-    /// Whether the snapshot of an earlier local transaction is still in force.
-    pub(super) fn has_old_snapshot(&self) -> bool {
-        (self.transaction).is_some_and(|it| it.level > Isolation::ReadCommitted && it.has_committed)
-    }
-
     /// Records a BEGIN, which may follow the rollback of an earlier transaction.
     pub(super) fn begin(&mut self, now: Instant, level: Isolation) {
         self.transaction = Some(Transaction {
             began: now,
             level,
+            snapshot: None,
             has_committed: false,
             has_rolled_back: false,
         });

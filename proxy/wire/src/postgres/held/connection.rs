@@ -37,6 +37,7 @@ mod searches;
 mod send;
 mod servers;
 mod simple_reads;
+mod snapshots;
 mod stale_reads;
 mod state;
 mod statements;

@@ -21,6 +21,7 @@ impl<H: Host> Connection<'_, H> {
     /// Does I/O until something happens. `awaits_client` means that the connection needs the
     /// client's next message, however long that is.
     pub(super) async fn exchange(&mut self, awaits_client: bool) -> Step {
+        self.note_snapshot();
         let is_held = self.servers.is_held();
         let is_busy = !self.servers.pipeline.unanswered.is_empty();
         let local = &self.local;

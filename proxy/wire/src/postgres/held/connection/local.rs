@@ -1,6 +1,6 @@
 //! A client's local transaction, as the client sees it.
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::{collections::BTreeSet, sync::Arc, time::Instant};
 
 use accede_proto::{Xid, rows::Changes};
 
@@ -95,6 +95,12 @@ pub(super) struct Local {
     pub(super) savepoints: Vec<Arc<Sql>>,
     /// The most that a statement has done.
     pub(super) access: Access,
+    /// It has sent a statement that takes a snapshot, if only to be prepared.
+    pub(super) needs_snapshot: bool,
+    /// When the client's own session was sent the statement that takes the first snapshot.
+    pub(super) snapshot: Option<Instant>,
+    /// Why it must not write: that snapshot lacks rows which a query has sought.
+    pub(super) outdated: Option<ErrorResponse>,
     /// What the statements may have done, also through functions.
     pub(super) effects: Effects,
     pub(super) settings: LocalSettings,
@@ -157,6 +163,11 @@ impl Local {
             }
             _ => {}
         }
+    }
+
+    /// LOCK takes no snapshot, so that the statements after it see what the lock's last holder has written.
+    pub(super) fn note_snapshot_of(&mut self, sql: &Sql) {
+        self.needs_snapshot |= sql.access > Access::None && sql.kind != Kind::Lock;
     }
 
     /// The index of the newest savepoint with this name.

@@ -136,6 +136,9 @@ impl<H: Host> Connection<'_, H> {
             if self.local.place.is_none() {
                 ignore_skip(self.leave_peer().await)?;
             }
+            if self.may_have_new_level() {
+                ignore_skip(Box::pin(self.read_default_level()).await)?;
+            }
         }
         self.report_duplicate().await;
         // After an error, a held session may show the settings of the client before.
@@ -303,6 +306,7 @@ impl<H: Host> Connection<'_, H> {
         let is_control = prepared.sql.kind.is_control();
         if !is_control {
             self.enter(prepared.sql.access == Access::Read).await?;
+            self.local.note_snapshot_of(&prepared.sql);
         }
         let before = self.statements.replace(name, Some(Arc::clone(&prepared)));
         let effect = Effect::Replaces(name.into(), before);

@@ -207,7 +207,7 @@ impl<H: Host> Connection<'_, H> {
     }
 
     /// Reads the settings that may have changed on the client's own session or at a peer.
-    async fn read_settings(&mut self) -> Step {
+    pub(super) async fn read_settings(&mut self) -> Step {
         let mut names = Vec::new();
         if self.settings.is_stale {
             names.extend(

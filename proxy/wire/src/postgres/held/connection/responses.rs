@@ -151,6 +151,7 @@ impl<H: Host> Connection<'_, H> {
         // statement was sent.
         let local = &mut self.local;
         local.access = local.access.max(sql.access);
+        local.note_snapshot_of(sql);
         local.is_pinned |=
             !sql.sets.is_empty() && (!local.settings.is_changed || !local.savepoints.is_empty());
         local.is_pinned |= sql.kind == Kind::Listen && local.place == Some(Place::Own);

@@ -100,7 +100,7 @@ impl<H: Host> Connection<'_, H> {
     }
 
     async fn search(&mut self, sql: &Sql, statement: Bound<'_>, ends_batch: bool) -> Step {
-        let footprint = match &sql.kind {
+        let mut footprint = match &sql.kind {
             Kind::Execute(name) => {
                 let text = self.statements.get(name).map(|it| it.query());
                 self.host
@@ -110,18 +110,20 @@ impl<H: Host> Connection<'_, H> {
             _ => self.host.footprint(statement).await,
         };
         self.compare_with_stale_reads(sql, &footprint).await;
+        self.batch.search.changed = std::mem::take(&mut footprint.changed);
+        if !self.scope.reads_wait() || self.local.status == Status::Failed {
+            return Ok(());
+        }
+        if !self.sees_latest_rows() && Box::pin(self.check_snapshot(sql, &footprint)).await? {
+            return Ok(());
+        }
         let Footprint {
-            changed,
             mut found,
             mut searched,
             looked_up,
             proofs,
             ..
         } = footprint;
-        self.batch.search.changed = changed;
-        if !self.scope.reads_wait() || self.local.status == Status::Failed {
-            return Ok(());
-        }
         if self.sees_latest_rows() {
             let selects = sql.query.iter().flat_map(|query| &query.selects);
             let tables = Vec::from_iter(selects.flat_map(|select| &select.tables));
@@ -131,9 +133,6 @@ impl<H: Host> Connection<'_, H> {
                     .any(|(name, _)| name.eq_ignore_ascii_case(&rows.table))
             };
             self.batch.search.probed = found.extract_if(.., is_probed).collect();
-        } else if self.local.access > Access::None {
-            // No wait could add rows to its snapshot.
-            return Ok(());
         }
         searched.extend(found);
         let may_run_again = ends_batch && !looked_up.is_empty() && self.may_run_again();
@@ -149,6 +148,20 @@ impl<H: Host> Connection<'_, H> {
         let least = self.scope.open_xid().map(|_| self.options.isolation);
         let level = self.servers.held_level().or(least).unwrap_or_default();
         level.max(self.isolation()) == Isolation::ReadCommitted
+    }
+
+    /// Whether the client has set its default isolation level since the proxy last read that.
+    pub(super) fn may_have_new_level(&self) -> bool {
+        self.settings.is_stale && self.settings.names.contains(DEFAULT_ISOLATION)
+    }
+
+    /// Follows a batch. Inside a transaction, the query would take the snapshot.
+    pub(super) async fn read_default_level(&mut self) -> Step {
+        let is_idle = self.local.status == Status::Idle && self.servers.current == Place::Own;
+        if is_idle && self.batch.error.is_none() && self.options.reads_wait {
+            self.read_settings().await?;
+        }
+        Ok(())
     }
 
     /// Whether the next statement can run again after the end of its batch.
@@ -192,19 +205,12 @@ impl<H: Host> Connection<'_, H> {
             return Ok(());
         }
         self.enter(sql.access == Access::Read).await?;
-        if self.servers.is_peer()
-            || self
-                .servers
-                .branch()
-                .is_some_and(|it| it.has_old_snapshot())
-        {
+        if self.servers.is_peer() {
             return Ok(());
         }
         let (mut limit, mut statement_limit) = (self.options.lock_wait, None);
-        let settings = &self.settings;
-        let may_have_new_level = settings.is_stale && settings.names.contains(DEFAULT_ISOLATION);
         // Otherwise any statement would take the snapshot.
-        if self.sees_latest_rows() && !may_have_new_level {
+        if self.sees_latest_rows() && !self.may_have_new_level() {
             let [lock_limit, own] = self.read_timeouts().await?;
             let takes_locks = sql.is_write() || sql.effects.locks_rows;
             let applies = |it: &Duration| {

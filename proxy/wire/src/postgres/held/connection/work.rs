@@ -155,6 +155,7 @@ impl<H: Host> Connection<'_, H> {
         let local = &mut self.local;
         let effects = &sql.effects;
         local.access = local.access.max(sql.access);
+        local.note_snapshot_of(&sql);
         local.effects.add(effects);
         // A row that an earlier local transaction has locked is locked again without any trace.
         local.is_pinned |= effects.locks_rows && !can_claim || effects.notifies;
