@@ -53,9 +53,12 @@ pub(super) async fn run(shop: &mut Shop) -> Result<String> {
             WAITS_LIMIT,
             async || {
                 let detail = shop.operator.transaction(&first_xid).await?;
-                let waits = detail.waiting.iter().map(|request| request.waiting_for_ms);
+                let for_locks = detail.waiting.iter().map(|request| request.waiting_for_ms);
+                let in_queues = detail.database_waits.iter().flat_map(|all| &all.waits);
+                let for_turns =
+                    in_queues.filter_map(|wait| Some(wait.waiter.as_ref()?.waiting_for_ms));
                 ensure!(
-                    waits.max() >= Some(head_start),
+                    for_locks.chain(for_turns).max() >= Some(head_start),
                     "it has not waited long enough yet"
                 );
                 Ok(())
