@@ -553,6 +553,12 @@ impl State {
         self.databases.iter()
     }
 
+    /// Returns the database to which a resource name is bound.
+    #[must_use]
+    pub fn database(&self, resource: &Resource) -> Option<DatabaseId> {
+        self.databases.get(resource).copied()
+    }
+
     /// Returns who began a transaction. The name of a session is known until its lease ends.
     #[must_use]
     pub fn client_of<'a>(&'a self, transaction: &'a Transaction) -> Option<&'a str> {

@@ -28,7 +28,7 @@ use crate::{
     clock::{self, Clock},
     cluster::Peers,
     compat::{dtm::services::Services, registries::Registries, seata::GoClients},
-    databases::Databases,
+    databases::{Databases, losses::Losses},
     dispatch::{callbacks::Callbacks, orders::Orders},
     pipeline::{
         completions::Completions,
@@ -98,6 +98,7 @@ pub(crate) struct Components {
     pub(crate) registries: Registries,
     pub(crate) registry: Arc<Registry>,
     pub(crate) databases: Databases,
+    pub(crate) losses: Losses,
     /// Why the live check of the store has last failed.
     pub(crate) store_problem: Mutex<Option<String>>,
     pub(crate) victims: Arc<DeadlockVictims>,
@@ -161,6 +162,7 @@ impl ServerContext {
             seata_go: Default::default(),
             registry: Arc::default(),
             databases: Databases::default(),
+            losses: Losses::default(),
             store_problem: Mutex::default(),
             victims: Arc::default(),
             outboxes: Outboxes::default(),

@@ -350,6 +350,12 @@ pub const COPY_PROVEN_AFTER: Duration = Duration::from_secs(3);
 pub const PLACES_KEPT: usize = 16;
 /// How long `accede status` lists a refused copy or orphans after the last report of them.
 pub const FINDING_KEPT: Duration = Duration::from_secs(15);
+/// How many of a database's latest committed branches are remembered, in order to name those that it loses.
+pub const AUDITED_BRANCHES: usize = 100_000;
+/// For how long after an AT commit without a receipt a repeated order's missing receipt does not count as a loss.
+pub const UNPROVEN_KEPT: Duration = Duration::from_secs(60 * 60);
+/// How long `accede status` names the transactions of which a database has lost a part.
+pub const LOSS_KEPT: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// How long a single node waits at startup to become the leader. After that, startup fails.
 pub const TAKE_OFFICE: Duration = Duration::from_secs(30);

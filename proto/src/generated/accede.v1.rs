@@ -4974,7 +4974,7 @@ pub struct BranchRequest {
     pub tag: u64,
     #[prost(
         oneof = "branch_request::Body",
-        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24"
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 19, 20, 21, 22, 23, 24, 25, 26"
     )]
     pub body: ::core::option::Option<branch_request::Body>,
 }
@@ -5018,9 +5018,6 @@ pub mod branch_request {
         MessagesSeen(super::MessagesSeen),
         #[prost(message, tag = "17")]
         Announce(super::Announce),
-        /// Sent before these branches are reported as finished. The response is `undo_missing`.
-        #[prost(message, tag = "18")]
-        UndoMissing(super::UndoMissing),
         /// The response is `held` or a refusal.
         #[prost(message, tag = "19")]
         Hold(super::HoldBranch),
@@ -5037,6 +5034,12 @@ pub mod branch_request {
         /// The response is `accepted`.
         #[prost(message, tag = "24")]
         DuplicateMet(super::DuplicateMet),
+        /// The response is `audit`.
+        #[prost(message, tag = "25")]
+        AskAudit(super::AskAudit),
+        /// The response is `accepted`.
+        #[prost(message, tag = "26")]
+        Audited(super::Audited),
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -5046,7 +5049,7 @@ pub struct BranchEvent {
     pub tag: u64,
     #[prost(
         oneof = "branch_event::Body",
-        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19"
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 15, 16, 17, 18, 19, 20"
     )]
     pub body: ::core::option::Option<branch_event::Body>,
 }
@@ -5082,10 +5085,6 @@ pub mod branch_event {
         /// Precedes an order that is part of a trace.
         #[prost(message, tag = "13")]
         Traced(super::Traced),
-        /// The branches of the request whose order was not a duplicate, which means that their database
-        /// has lost them.
-        #[prost(message, tag = "14")]
-        UndoMissing(super::UndoMissing),
         #[prost(message, tag = "15")]
         Held(super::Held),
         #[prost(message, tag = "16")]
@@ -5097,6 +5096,8 @@ pub mod branch_event {
         /// Not a response.
         #[prost(message, tag = "19")]
         TableWritten(super::TableWritten),
+        #[prost(message, tag = "20")]
+        Audit(super::Audit),
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -5393,11 +5394,59 @@ pub struct BranchFinished {
     pub epoch: u64,
     #[prost(string, tag = "10")]
     pub resource: ::prost::alloc::string::String,
+    #[prost(enumeration = "branch_finished::Evidence", tag = "15")]
+    pub evidence: i32,
     #[prost(oneof = "branch_finished::Result", tags = "5, 6, 7, 8, 9, 13, 11, 12, 14")]
     pub result: ::core::option::Option<branch_finished::Result>,
 }
 /// Nested message and enum types in `BranchFinished`.
 pub mod branch_finished {
+    /// What the database shows of a branch that has finished its commit.
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
+    #[repr(i32)]
+    pub enum Evidence {
+        Unspecified = 0,
+        /// A row in accede_fence proves the commit, so an audit would notice its loss.
+        Proven = 1,
+        /// Its undo record was missing, and no earlier order had deleted it.
+        Lost = 2,
+        /// Its undo record was missing, but the agent cannot tell whether an earlier order had deleted it.
+        NoUndoRecord = 3,
+    }
+    impl Evidence {
+        /// String value of the enum field names used in the ProtoBuf definition.
+        ///
+        /// The values are not transformed in any way and thus are considered stable
+        /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+        pub fn as_str_name(&self) -> &'static str {
+            match self {
+                Self::Unspecified => "EVIDENCE_UNSPECIFIED",
+                Self::Proven => "PROVEN",
+                Self::Lost => "LOST",
+                Self::NoUndoRecord => "NO_UNDO_RECORD",
+            }
+        }
+        /// Creates an enum from field names used in the ProtoBuf definition.
+        pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+            match value {
+                "EVIDENCE_UNSPECIFIED" => Some(Self::Unspecified),
+                "PROVEN" => Some(Self::Proven),
+                "LOST" => Some(Self::Lost),
+                "NO_UNDO_RECORD" => Some(Self::NoUndoRecord),
+                _ => None,
+            }
+        }
+    }
     #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
     pub enum Result {
         /// Durable in the participant's database.
@@ -5793,21 +5842,43 @@ pub struct PromisesSeen {
     #[prost(uint32, tag = "5")]
     pub alone: u32,
 }
-/// AT branches whose commit found no undo record.
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct UndoMissing {
-    #[prost(message, repeated, tag = "1")]
-    pub branches: ::prost::alloc::vec::Vec<undo_missing::Branch>,
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CommittedBranch {
+    #[prost(fixed64, tag = "1")]
+    pub xid: u64,
+    #[prost(uint32, tag = "2")]
+    pub branch: u32,
 }
-/// Nested message and enum types in `UndoMissing`.
-pub mod undo_missing {
-    #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-    pub struct Branch {
-        #[prost(fixed64, tag = "1")]
-        pub xid: u64,
-        #[prost(uint32, tag = "2")]
-        pub branch: u32,
-    }
+/// Asks which committed branches the agent should look for in its database.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AskAudit {
+    #[prost(string, tag = "1")]
+    pub resource: ::prost::alloc::string::String,
+    /// All that the leader remembers, instead of those since the last audit.
+    #[prost(bool, tag = "2")]
+    pub wants_all: bool,
+    /// The database may have deleted the proof for transactions that began longer ago.
+    #[prost(uint64, tag = "3")]
+    pub within_ms: u64,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Audit {
+    #[prost(message, repeated, tag = "1")]
+    pub branches: ::prost::alloc::vec::Vec<CommittedBranch>,
+    /// The XID time that `within_ms` amounts to.
+    #[prost(uint64, tag = "2")]
+    pub earliest_ms: u64,
+}
+/// The committed branches whose proof an audit has not found.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Audited {
+    #[prost(string, tag = "1")]
+    pub resource: ::prost::alloc::string::String,
+    #[prost(message, repeated, tag = "2")]
+    pub lost: ::prost::alloc::vec::Vec<CommittedBranch>,
+    /// The database has their work, but is back before their phase two. That makes them orphans.
+    #[prost(message, repeated, tag = "3")]
+    pub unfinished: ::prost::alloc::vec::Vec<CommittedBranch>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Standing {
@@ -6688,6 +6759,9 @@ pub struct CoordinatorStatus {
     /// Problems that need an operator, such as a certificate that expires soon.
     #[prost(string, repeated, tag = "19")]
     pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The address on which it listens for clients.
+    #[prost(string, tag = "20")]
+    pub address: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AttachedAgent {

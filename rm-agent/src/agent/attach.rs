@@ -110,6 +110,7 @@ pub(super) async fn attach(
         let meta = attachment.until_usable(checked).await;
         if known.replace(meta).is_some_and(|before| before != meta) {
             attachment.participant.reset_identity();
+            attachment.resource.journal.clear();
         }
         // Set the state first. Once the identity is set, the resource can be announced and the
         // coordinator can refuse it, and `Known` must not overwrite that refusal.

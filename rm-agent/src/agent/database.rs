@@ -1,6 +1,6 @@
 //! The interface through which the agent finishes branches in a participant's database.
 
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
 use accede_connect::Probe;
 use futures_util::future::BoxFuture;
@@ -9,7 +9,7 @@ use uuid::Uuid;
 use crate::engine::phase_two::finish::Ended;
 use crate::engine::{
     AtPool,
-    phase_two::{finish::PhaseTwo, ledger},
+    phase_two::{finish::PhaseTwo, ledger, receipts},
     tables::messages,
 };
 
@@ -40,11 +40,19 @@ pub(super) trait Database: Send + Sync + 'static {
     fn reset_identity(&self) {}
 
     /// Durably deletes the undo records of committed branches. Returns the branches that had no
-    /// record.
+    /// record. `receipt` is the key for their [receipt](receipts).
     fn delete_undo<'a>(
         &'a self,
         branches: &'a [BranchKey],
+        receipt: Option<BranchKey>,
     ) -> BoxFuture<'a, Result<Vec<BranchKey>, PhaseTwoError>>;
+
+    /// Returns those of these branches whose commit nothing proves, apart from the receipt `ignored`.
+    fn unproven(
+        &self,
+        branches: BTreeSet<BranchKey>,
+        ignored: Option<BranchKey>,
+    ) -> BoxFuture<'_, Result<BTreeSet<BranchKey>, PhaseTwoError>>;
 
     /// Durably undoes one branch.
     fn roll_back(
@@ -230,8 +238,17 @@ impl<DB: PhaseTwo> Database for AtPool<DB> {
     fn delete_undo<'a>(
         &'a self,
         branches: &'a [BranchKey],
+        receipt: Option<BranchKey>,
     ) -> BoxFuture<'a, Result<Vec<BranchKey>, PhaseTwoError>> {
-        Box::pin(ledger::delete_undo(self, branches))
+        Box::pin(ledger::delete_undo(self, branches, receipt))
+    }
+
+    fn unproven(
+        &self,
+        branches: BTreeSet<BranchKey>,
+        ignored: Option<BranchKey>,
+    ) -> BoxFuture<'_, Result<BTreeSet<BranchKey>, PhaseTwoError>> {
+        Box::pin(receipts::unproven(self.phase_two(), branches, ignored))
     }
 
     fn roll_back(

@@ -46,6 +46,9 @@ pub struct AgentLimits {
     /// Minimum time that a marker, the row that records a branch as finished, is kept. A marker
     /// blocks a late local commit, so this must exceed ten minutes, after which no AT or XA branch
     /// commits. It must also exceed the duration of any TCC try, 3PC branch or saga step.
+    ///
+    /// Give all agents of a database the same value, or one takes the markers that another has deleted for lost
+    /// commits.
     pub marker_age: Duration,
     /// Maximum number of old undo records, fences or prepared transactions that are read and
     /// checked with the coordinator in one batch.
@@ -110,9 +113,14 @@ pub(super) const ENDED_QUERY_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long the agent waits for the coordinator to report whether a resource name that it refused
 /// is now free.
 pub(super) const NAME_QUERY_TIMEOUT: Duration = Duration::from_secs(10);
-/// Timeout for reporting commit orders that found no undo record. The coordinator responds with
-/// those that were not duplicates.
-pub(super) const REPORT_MISSING_UNDO: Duration = Duration::from_secs(2);
+/// How often the agent checks that its database still has the latest committed branches.
+pub(super) const AUDIT_INTERVAL: Duration = Duration::from_secs(5);
+/// How long after missing some of them it looks again. By then, it knows if it has read a standby or a copy.
+pub(super) const AUDIT_RECHECK: Duration = Duration::from_secs(4);
+/// Audits leave out the transactions that are this close to [`AgentLimits::marker_age`], because clocks differ.
+pub(super) const AUDIT_MARGIN: Duration = Duration::from_secs(5 * 60);
+/// How many of its own latest commits the agent remembers for audits, which a new leader does not know.
+pub(super) const JOURNAL_BRANCHES: usize = 50_000;
 /// Timeout for reporting who blocks whom. A later response would be about stale waits.
 pub(super) const REPORT_LOCK_WAITS: Duration = Duration::from_secs(1);
 /// How often the agent checks the identity of an attached database, as a multiple of

@@ -9,8 +9,10 @@ pub(crate) mod abandoned;
 #[cfg(feature = "schema")]
 pub(crate) mod adopt;
 mod attach;
+mod audit;
 mod builder;
 mod clusters;
+mod commits;
 mod database;
 mod database_spec;
 mod held;

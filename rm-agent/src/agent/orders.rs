@@ -7,15 +7,15 @@
 use std::{collections::HashMap, sync::Arc};
 
 use accede_link::{
-    session::{BranchFrames, Call, Session},
+    session::{BranchFrames, Session},
     trace,
 };
 use accede_proto::{
     Xid,
     v1::{
         Action, BranchFinished, Empty, Mode, Order, PhaseTwoFailure, StepOrder, StepRan,
-        UndoMissing, branch_event::Body as EventBody, branch_finished::Result as End,
-        branch_request::Body as RequestBody, undo_missing,
+        branch_finished::{Evidence, Result as End},
+        branch_request::Body as RequestBody,
     },
 };
 use bytes::Bytes;
@@ -25,7 +25,7 @@ use tracing::Span;
 
 use super::{
     database::{BranchKey, PhaseTwoError, UndoPolicy},
-    limits::{MAX_PAYLOAD_BYTES_IN_FLIGHT, REPORT_MISSING_UNDO},
+    limits::MAX_PAYLOAD_BYTES_IN_FLIGHT,
     participant::Participant,
     resource::{Resource, add},
 };
@@ -248,37 +248,6 @@ impl Orders {
         }
     }
 
-    /// Reports commits that found no undo record. Only the coordinator knows whether their orders
-    /// were duplicates.
-    pub(super) async fn report_missing_undo(&self, branches: &[BranchKey]) {
-        let session = self.session.borrow().clone();
-        let Some(session) = session.filter(|_| !branches.is_empty()) else {
-            return;
-        };
-        let on_wire = |key: &BranchKey| undo_missing::Branch {
-            xid: key.xid.as_u64(),
-            branch: key.branch,
-        };
-        let branches = branches.iter().map(on_wire).collect();
-        let report = session.call(
-            RequestBody::UndoMissing(UndoMissing { branches }),
-            Call::once(REPORT_MISSING_UNDO),
-        );
-        let Ok(EventBody::UndoMissing(lost)) = report.await else {
-            return;
-        };
-        for undo_missing::Branch { xid, branch } in lost.branches {
-            tracing::warn!(
-                xid = %format_args!("{xid:016x}"),
-                branch,
-                resource = %self.resource.name,
-                "the first commit order of a branch found no undo record: the database has probably lost \
-                 the branch in a failover or a restore, although its transaction has committed; check its \
-                 rows, and use synchronous replicas"
-            );
-        }
-    }
-
     /// Responds to an order without blocking. If the send queue is full, the response is dropped
     /// and the coordinator repeats the order.
     fn answer_now(&self, order: &Order, end: End) {
@@ -291,6 +260,7 @@ impl Orders {
             },
             end,
         );
+        let body = RequestBody::Finished(body);
         let session = self.session.borrow();
         let sent = session
             .as_ref()
@@ -309,15 +279,16 @@ impl Orders {
         }
     }
 
-    fn finished(&self, xid: u64, branch: u32, order_id: OrderId, end: End) -> RequestBody {
-        RequestBody::Finished(BranchFinished {
+    fn finished(&self, xid: u64, branch: u32, order_id: OrderId, end: End) -> BranchFinished {
+        BranchFinished {
             xid,
             branch,
             attempt: order_id.attempt,
             epoch: order_id.epoch,
             result: Some(end),
             resource: self.resource.name.as_ref().to_owned(),
-        })
+            ..BranchFinished::default()
+        }
     }
 
     /// Removes a branch from the orders in flight, or starts the newer order that is waiting for
@@ -366,7 +337,16 @@ impl Task {
     }
 
     /// Records the result and responds to the order. A success must already be durable.
-    pub(super) async fn end(mut self, result: Result<Ended, PhaseTwoError>) {
+    pub(super) async fn end(self, result: Result<Ended, PhaseTwoError>) {
+        self.end_with(result, Evidence::Unspecified).await;
+    }
+
+    /// Like [`end`](Self::end), for a commit that [audits](super::audit) follow.
+    pub(super) async fn end_with(
+        mut self,
+        result: Result<Ended, PhaseTwoError>,
+        evidence: Evidence,
+    ) {
         self.ended = true;
         let (branch, job) = (self.work.branch, self.work.job);
         let BranchKey {
@@ -375,6 +355,9 @@ impl Task {
         } = branch;
         let resource = &self.orders.resource.name;
         self.orders.count(job, &result);
+        if evidence == Evidence::Proven {
+            self.orders.resource.journal.note(branch);
+        }
         match &result {
             Ok(Ended::PreCommitted) => {
                 tracing::debug!(%xid, branch = number, %resource, "branch pre-committed");
@@ -396,8 +379,9 @@ impl Task {
         }
         if let Some(order_id) = self.orders.end(branch, result == Ok(Ended::Finished)) {
             let end = wire(result);
-            let body = self.orders.finished(xid.as_u64(), number, order_id, end);
-            self.orders.answer(body).await;
+            let mut response = self.orders.finished(xid.as_u64(), number, order_id, end);
+            response.set_evidence(evidence);
+            self.orders.answer(RequestBody::Finished(response)).await;
         }
     }
 }

@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use accede_proto::v1::Mode;
+use accede_proto::v1::{Mode, branch_finished::Evidence};
 use tokio::{
     sync::{Semaphore, mpsc},
     time::timeout,
@@ -12,16 +12,17 @@ use tracing::Instrument as _;
 
 use super::{
     AgentLimits,
+    commits::Committer,
     database::{BranchKey, Database, PhaseTwoError, UndoPolicy},
     held,
     orders::{Orders, Task, Work},
     participant::Participant,
-    resource::{Resource, add},
+    resource::Resource,
     running::Limiters,
 };
 use crate::engine::phase_two::finish::{Ended, Job};
 use crate::modes::served::{Finish, Receive, StepRunner};
-use crate::{clock, registrar::held::Order};
+use crate::registrar::held::{End, Order};
 
 /// Maximum number of orders that are taken from the queue in one batch.
 const RECEIVE_BATCH: usize = 1024;
@@ -45,7 +46,10 @@ pub(super) fn start(
         stop: stop.clone(),
     };
     let (commits, commit_queue) = mpsc::unbounded_channel();
-    tracker.spawn(commit_in_batches(commit_queue, Arc::clone(orders), limits));
+    if let Participant::Database(database) = orders.participant() {
+        let committer = Committer::new(Arc::clone(orders.resource()), Arc::clone(database), limits);
+        tracker.spawn(committer.run(commit_queue));
+    }
     let (rollbacks, rollback_queue) = mpsc::unbounded_channel();
     let undoing = Arc::clone(&limiters.finish);
     let undo = undo_in_batches(rollback_queue, limits, spawner.clone(), undoing);
@@ -158,9 +162,10 @@ impl BranchSpawner {
                 Ok(branches.order(key, order).await)
             });
             let end = end.instrument(task.work.span.clone()).await;
+            let evidence = fence_if(matches!(end, Ok(Some(End::Committed))));
             let response = end.map(|end| held::response(order, end?));
             match response.transpose() {
-                Some(result) => task.end(result).await,
+                Some(result) => task.end_with(result, evidence).await,
                 None => spawner.spawn(task, operation, limiter),
             }
         });
@@ -260,7 +265,19 @@ impl BranchOperation {
                 }
             }
         };
-        task.end(result).await;
+        let commits_xa = task.work.mode == Mode::Xa
+            && matches!(task.work.job, Job::Commit | Job::CommitOnePhase);
+        let evidence = fence_if(commits_xa && result == Ok(Ended::Finished));
+        task.end_with(result, evidence).await;
+    }
+}
+
+/// An XA branch's row in `accede_fence` commits with its work.
+fn fence_if(has_committed: bool) -> Evidence {
+    if has_committed {
+        Evidence::Proven
+    } else {
+        Evidence::Unspecified
     }
 }
 
@@ -273,46 +290,6 @@ pub(super) async fn run_handler_within<T>(
             reason: format!("the handler did not finish within {limit:?}"),
         })
     })
-}
-
-async fn commit_in_batches(
-    mut queue: mpsc::UnboundedReceiver<Task>,
-    orders: Arc<Orders>,
-    limits: AgentLimits,
-) {
-    let mut tasks = Vec::new();
-    let mut deleted_at = None;
-    while queue.recv_many(&mut tasks, limits.commit_batch).await > 0 {
-        // Wait for more orders: one DELETE per order would cost a busy database as much as the
-        // branch itself.
-        let pause = deleted_at.and_then(|at| limits.commit_gather.checked_sub(clock::now() - at));
-        if let Some(pause) = pause {
-            let more = async {
-                while tasks.len() < limits.commit_batch {
-                    let capacity = limits.commit_batch - tasks.len();
-                    if queue.recv_many(&mut tasks, capacity).await == 0 {
-                        return;
-                    }
-                }
-            };
-            let _ = timeout(pause, more).await;
-        }
-        let branches: Vec<BranchKey> = tasks.iter().map(|task| task.work.branch).collect();
-        add(&orders.resource().counters.deletes, 1);
-        let Participant::Database(database) = orders.participant() else {
-            return;
-        };
-        let delete = database.delete_undo(&branches);
-        let result = within(limits.phase_two, delete).await;
-        deleted_at = Some(clock::now());
-        if let Ok(missing) = &result {
-            orders.report_missing_undo(missing).await;
-        }
-        let result = result.map(|_| Ended::Finished);
-        for task in tasks.drain(..) {
-            task.end(result.clone()).await;
-        }
-    }
 }
 
 async fn undo_in_batches(

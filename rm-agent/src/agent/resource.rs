@@ -15,7 +15,10 @@ use accede_proto::{Xid, v1::Refusal};
 use parking_lot::Mutex;
 use tokio::{sync::watch, time::sleep};
 
-use super::limits::{FIRST_VERDICT, RELAY_PAUSE};
+use super::{
+    audit::Journal,
+    limits::{FIRST_VERDICT, RELAY_PAUSE},
+};
 use crate::registrar::held::HeldBranches;
 
 /// The state of a resource.
@@ -93,6 +96,9 @@ pub(super) struct Resource {
     pub(super) restarts: watch::Sender<()>,
     /// The transactions that have left orphans, by the kind of orphan.
     pub(super) orphans: Mutex<BTreeMap<&'static str, BTreeSet<Xid>>>,
+    pub(super) journal: Journal,
+    /// The agent has written receipts, which it must sweep from `accede_fence`.
+    pub(super) has_receipts: watch::Sender<bool>,
     state: watch::Sender<ResourceState>,
     identity: Mutex<Option<Identity>>,
     verdict: watch::Sender<Verdict>,
@@ -143,6 +149,8 @@ impl Resource {
             may_be_copy: AtomicBool::default(),
             restarts: watch::Sender::new(()),
             orphans: Mutex::default(),
+            journal: Journal::default(),
+            has_receipts: watch::Sender::new(false),
             identity: Mutex::new(None),
             verdict: watch::Sender::new(Verdict::None),
         }

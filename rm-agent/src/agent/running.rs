@@ -17,6 +17,7 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use super::{
     AgentLimits, AgentStatus, ResourceStatus,
     attach::{self, SessionStarter},
+    audit::Auditor,
     database::{CheckError, Ledger, Meta},
     held,
     messages::{Coordinator, Messaging},
@@ -78,15 +79,6 @@ pub(super) struct Running {
     orders: Vec<Arc<Orders>>,
     tracker: TaskTracker,
     stop: CancellationToken,
-}
-
-impl ServedParticipant {
-    /// The tables that the periodic cleanup searches: `undo_log`, and `accede_fence` if it is in
-    /// use.
-    fn ledgers(&self) -> impl Iterator<Item = Ledger> {
-        let fences = self.keeps_fences.then_some(Ledger::FENCES);
-        [Ledger::UNDO].into_iter().chain(fences)
-    }
 }
 
 impl Prepared {
@@ -167,15 +159,25 @@ impl Prepared {
                 session.clone(),
             );
             phase_two::start(&new, queue, limits, &served.limiters, &tracker, &stop);
-            for ledger in served.ledgers() {
-                let Participant::Database(database) = &served.participant else {
-                    continue;
+            if let Participant::Database(database) = &served.participant {
+                for ledger in [Ledger::UNDO, Ledger::FENCES] {
+                    let is_in_use = ledger == Ledger::UNDO || served.keeps_fences;
+                    let mut receipts = resource.has_receipts.subscribe();
+                    let (resource, database) = (Arc::clone(&resource), Arc::clone(database));
+                    let sweeper = Sweeper::new(resource, database, ledger, session.clone(), limits);
+                    tracker.spawn(stop.clone().run_until_cancelled_owned(async move {
+                        if is_in_use || receipts.changed().await.is_ok() {
+                            sweeper.run().await;
+                        }
+                    }));
+                }
+                let auditor = Auditor {
+                    resource: Arc::clone(&resource),
+                    database: Arc::clone(database),
+                    session: session.clone(),
+                    limits,
                 };
-                let (resource, database) = (Arc::clone(&resource), Arc::clone(database));
-                let sweeper = Sweeper::new(resource, database, ledger, session.clone(), limits);
-                tracker.spawn(stop.clone().run_until_cancelled_owned(sweeper.run()));
-            }
-            if let Participant::Database(_) = &served.participant {
+                tracker.spawn(stop.clone().run_until_cancelled_owned(auditor.run()));
                 let check = held::end_abandoned(Arc::clone(&resource), session.clone());
                 tracker.spawn(stop.clone().run_until_cancelled_owned(check));
             }

@@ -4,6 +4,7 @@
 pub(crate) mod finish;
 pub(crate) mod joined;
 pub(crate) mod ledger;
+pub(crate) mod receipts;
 pub(crate) mod report;
 pub(crate) mod row_waits;
 pub(crate) mod undo_wait;

@@ -27,7 +27,9 @@ use crate::{
         standby::{confirm, confirm_if_slow},
         tables::{
             messages::RowKey,
-            own_tables::{Begun, Opened, OwnTables, Refusal, look_over_network, query_and_release},
+            own_tables::{
+                Begun, Opened, OwnTables, Refusal, answered, look_over_network, query_and_release,
+            },
         },
         transaction::outcome::NotCommitted,
     },
@@ -183,6 +185,24 @@ impl OwnTables for MySql {
         Box::pin(async move {
             let done = query_and_release(connect(pool.phase_two()).await?, text);
             done.await.map_err(|error| lock_wait_failure(&error))
+        })
+    }
+
+    fn finish_together(
+        pool: &AtPool,
+        text: String,
+    ) -> BoxFuture<'_, Result<Vec<MySqlRow>, PhaseTwoError>> {
+        Box::pin(async move {
+            let mut pooled = connect(pool.phase_two()).await?;
+            pooled.mark_dirty();
+            let text = format!("START TRANSACTION; {text}; COMMIT");
+            let rows = answered(Self::fetch_rows(pooled.get(), text)).await;
+            match &rows {
+                Ok(_) => pooled.clean(),
+                Err(sqlx::Error::Database(_)) => Self::roll_back_for_reuse(&mut pooled).await,
+                Err(_) => {}
+            }
+            rows.map_err(|error| lock_wait_failure(&error))
         })
     }
 

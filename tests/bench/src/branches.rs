@@ -20,5 +20,6 @@ pub(crate) fn finished(order: Order) -> Body {
         epoch: order.epoch,
         result: Some(branch_finished::Result::Finished(Empty {})),
         resource: order.resource,
+        ..BranchFinished::default()
     })
 }

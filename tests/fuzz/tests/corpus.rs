@@ -291,6 +291,7 @@ fn branch_bodies(xid: u64) -> Vec<branch_request::Body> {
             epoch: 5,
             resource: "stock".into(),
             result: Some(result),
+            ..v1::BranchFinished::default()
         })
     };
     vec![

@@ -59,8 +59,11 @@ impl Connection {
                     .await
                     .expect("a valid stream")
                     .expect("one more request");
-                // Agents send `MessagesSeen` every few seconds, regardless of the test, so skip it.
-                if !matches!(request.body, Some(RequestBody::MessagesSeen(_))) {
+                // Agents send these every few seconds, regardless of the test, so skip them.
+                if !matches!(
+                    request.body,
+                    Some(RequestBody::MessagesSeen(_) | RequestBody::AskAudit(_))
+                ) {
                     return request;
                 }
             }

@@ -110,5 +110,6 @@ fn carry_out(order: &Order, done: &Actions) -> BranchFinished {
         epoch: order.epoch,
         resource: order.resource.clone(),
         result: Some(branch_finished::Result::Finished(Empty {})),
+        ..BranchFinished::default()
     }
 }

@@ -253,6 +253,7 @@ fn finished(order: Order) -> BranchFinished {
         epoch: order.epoch,
         resource: order.resource,
         result: Some(branch_finished::Result::Finished(Empty {})),
+        ..BranchFinished::default()
     }
 }
 

@@ -66,6 +66,7 @@ impl Agent {
             epoch: order.epoch,
             resource: order.resource.clone(),
             result: Some(result),
+            ..BranchFinished::default()
         };
         let request = BranchRequest {
             tag: 9,

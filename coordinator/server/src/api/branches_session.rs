@@ -2,15 +2,17 @@
 
 use std::sync::Arc;
 
-use accede_core::{BranchId, Command, ProcessId, Resource, State, TableId, Xid};
+use accede_core::{Command, ProcessId, Resource, State, TableId, Xid};
 use accede_proto::v1::{
     Attached, Backlog, BranchEvent, BranchRequest, Empty, LockWaitsSeen, MessagesSeen,
-    OpenBranchSession, Refusal, UndoMissing, branch_event, branch_request::Body, refusal::Code,
+    OpenBranchSession, Refusal, branch_event, branch_finished::Result as End, branch_request::Body,
+    refusal::Code,
 };
 use tonic::Streaming;
 
 use super::{
-    Incoming, first, held, read_chunk, registry::SessionRegistrations, while_valid, writers,
+    Incoming, audits::Auditor, first, held, read_chunk, registry::SessionRegistrations,
+    while_valid, writers,
 };
 use crate::{
     access::Caller,
@@ -289,6 +291,12 @@ impl Reader {
                 job(Command::DoomBranch(doom), ask)
             }
             Some(Body::Finished(wire)) => {
+                let evidence = wire.evidence();
+                let is_success = matches!(wire.result, Some(End::Finished(_)));
+                let auditor = self
+                    .auditor(context, &wire.resource)
+                    .ok()
+                    .filter(|_| is_success);
                 let (finish, in_progress) = convert::finished(wire)?;
                 self.caller
                     .serves_branch(&context.state, finish.xid, finish.branch)?;
@@ -300,6 +308,9 @@ impl Reader {
                     return Ok(None);
                 }
                 let branch = (finish.xid, finish.branch);
+                if let Some(auditor) = auditor {
+                    auditor.note_finished(branch, evidence);
+                }
                 (context.written_tables).note_finished(&context.state.read(), branch, clock::now());
                 let ask = BranchAsk::Finish {
                     xid: finish.xid,
@@ -389,8 +400,15 @@ impl Reader {
                 let expect = self.messages_seen(context, tag, seen)?;
                 Ok(expect.map(|command| Job::Command(command, ReplyTo::Nobody)))
             }
-            Some(Body::UndoMissing(missing)) => {
-                self.undo_missing(tag, missing);
+            Some(Body::AskAudit(wire)) => {
+                let audit = self.auditor(context, &wire.resource)?.audit(&wire);
+                self.session.push(tag, branch_event::Body::Audit(audit));
+                Ok(None)
+            }
+            Some(Body::Audited(wire)) => {
+                self.auditor(context, &wire.resource)?.conclude(&wire)?;
+                self.session
+                    .push(tag, branch_event::Body::Accepted(Empty {}));
                 Ok(None)
             }
             Some(Body::LockWaitsSeen(seen)) => {
@@ -406,29 +424,16 @@ impl Reader {
         }
     }
 
-    fn undo_missing(&self, tag: u64, mut missing: UndoMissing) {
-        let session = &self.session;
-        missing.branches.retain(|one| {
-            let Some(xid) = Xid::new(one.xid) else {
-                return false;
-            };
-            let Some(resource) = session
-                .orders
-                .first_sent_to(session.agent, (xid, BranchId(one.branch)))
-            else {
-                return false;
-            };
-            session.metrics.undo_missing();
-            tracing::warn!(
-                %xid,
-                branch = one.branch,
-                ?resource,
-                "the first commit order for a branch found no undo record: the transaction \
-                 committed, but the database has probably lost the branch; check its rows"
-            );
-            true
-        });
-        session.push(tag, branch_event::Body::UndoMissing(missing));
+    fn auditor<'a>(
+        &'a self,
+        context: &'a ServerContext,
+        resource: &str,
+    ) -> Result<Auditor<'a>, Box<Refusal>> {
+        Ok(Auditor {
+            context,
+            session: &self.session,
+            resource: self.resource(resource)?,
+        })
     }
 
     /// Records who blocks whom in a database, and ends the deadlocks that this proves.

@@ -89,6 +89,7 @@ impl OperatorService {
                 .collect(),
             log_bytes: log.segments * context.config.segment_bytes + log.snapshot_bytes,
             payload_bytes: counts.payload_bytes,
+            address: context.config.listen.to_string(),
             warnings: [
                 crate::cluster::warnings(context),
                 crate::databases::warnings(context),

@@ -1,7 +1,8 @@
-//! What the leader learns from the agents' reports: which databases are copies, which have orphans,
-//! and whether its own log has gone back in time.
+//! What the leader learns from the agents' reports: which databases are copies, which have orphans
+//! or have lost commits, and whether its own log has gone back in time.
 
 mod copies;
+pub(crate) mod losses;
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -295,6 +296,7 @@ pub(crate) fn warnings(context: &ServerContext) -> Vec<String> {
         .map(|(_, warning)| warning.clone());
     rewound
         .into_iter()
+        .chain(context.losses.warnings())
         .chain(orphans)
         .chain(copies)
         .chain(lockouts)

@@ -19,7 +19,9 @@ use std::{
     sync::Arc,
 };
 
-use accede_core::{Attempt, Branch, BranchId, Epoch, Mode, Order, ProcessId, Resource, Xid};
+use accede_core::{
+    Action, Attempt, Branch, BranchId, Epoch, Mode, Order, ProcessId, Resource, Xid,
+};
 use accede_proto::{TraceContext, v1::BranchEvent};
 use parking_lot::Mutex;
 use tokio::time::Instant;
@@ -280,10 +282,11 @@ impl Orders {
         }
     }
 
-    /// The resource of an order, if it was sent to this agent and has never been sent before.
-    pub(crate) fn first_sent_to(&self, agent: ProcessId, key: Key) -> Option<Resource> {
-        let (recipient, resource) = self.only_recipient(key)?;
-        (recipient == agent).then_some(resource)
+    /// Whether the open order for this branch deletes an undo record.
+    pub(crate) fn commits_at(&self, key: Key) -> bool {
+        let table = self.table.lock();
+        let order = table.open.get(&key).map(|open| &open.order);
+        order.is_some_and(|it| it.mode == Mode::At && it.action == Action::Commit)
     }
 
     /// The agent that an order was sent to, and the order's resource, if it has never been sent

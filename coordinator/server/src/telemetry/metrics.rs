@@ -185,7 +185,7 @@ impl Metrics {
     }
 
     /// Counts a branch whose first commit order found no undo record.
-    pub(crate) fn undo_missing(&self) {
+    pub(crate) fn branch_lost(&self) {
         self.undo_missing.increment(1);
         self.lost_branches.fetch_add(1, Relaxed);
     }

@@ -486,6 +486,7 @@ impl Rm {
             epoch: order.epoch,
             result: Some(result),
             resource: order.resource.clone(),
+            ..v1::BranchFinished::default()
         });
         self.send(0, body).await;
     }

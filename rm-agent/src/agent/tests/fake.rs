@@ -1,6 +1,6 @@
 //! A fake database that the test controls.
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
@@ -163,12 +163,21 @@ impl Database for Fake {
     fn delete_undo<'a>(
         &'a self,
         branches: &'a [BranchKey],
+        _: Option<BranchKey>,
     ) -> BoxFuture<'a, Result<Vec<BranchKey>, PhaseTwoError>> {
         Box::pin(async {
             self.step(Operation::Deleted(branches.to_vec()))
                 .await
                 .map(|()| Vec::new())
         })
+    }
+
+    fn unproven(
+        &self,
+        _: BTreeSet<BranchKey>,
+        _: Option<BranchKey>,
+    ) -> BoxFuture<'_, Result<BTreeSet<BranchKey>, PhaseTwoError>> {
+        Box::pin(async { Ok(BTreeSet::new()) })
     }
 
     fn roll_back(

@@ -5,8 +5,12 @@ use std::{collections::BTreeSet, time::Duration};
 use sqlx::Pool;
 use uuid::Uuid;
 
-use super::finish::{
-    BranchKey, LIVE, Ledger, Leftover, LeftoverKind, Meta, PRE_COMMITTED, PhaseTwoError, UNDOABLE,
+use super::{
+    finish::{
+        BranchKey, LIVE, Ledger, Leftover, LeftoverKind, Meta, PRE_COMMITTED, PhaseTwoError,
+        UNDOABLE,
+    },
+    receipts,
 };
 use crate::engine::{
     pool::AtPool,
@@ -15,17 +19,23 @@ use crate::engine::{
 use crate::{error::Error, limits};
 
 /// Drops the undo records of committed branches, and returns the branches that had none. Durable when it
-/// returns.
+/// returns. `receipt` is the key for their [receipt](receipts).
 pub(crate) async fn delete_undo<DB: OwnTables>(
     pool: &AtPool<DB>,
     branches: &[BranchKey],
+    receipt: Option<BranchKey>,
 ) -> Result<Vec<BranchKey>, PhaseTwoError> {
     let mut missing = BTreeSet::from_iter(branches.iter().copied());
+    let mut receipt = receipt.map(|key| receipts::insert(pool, key, branches));
     for branches in branches.chunks(limits::PHASE_TWO_BATCH) {
         let of_branches = DB::is_of_branches("undo_log", branches);
         let condition = format!("log_status = {UNDOABLE} AND {of_branches}");
         let delete = DB::delete_returning("undo_log", &condition, "xid, branch_id");
-        for row in DB::finish_returning(pool, delete).await? {
+        let rows = match receipt.take() {
+            Some(insert) => DB::finish_together(pool, format!("{insert}; {delete}")).await?,
+            None => DB::finish_returning(pool, delete).await?,
+        };
+        for row in rows {
             let number = |column| DB::read_int(&row, column).map_err(|error| DB::failure(&error));
             if let Some(deleted) = BranchKey::read(number(0)?, number(1)?) {
                 missing.remove(&deleted);

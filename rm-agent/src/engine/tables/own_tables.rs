@@ -241,6 +241,14 @@ pub(crate) trait OwnTables: Dialect {
         text: String,
     ) -> BoxFuture<'_, Result<Vec<Self::Row>, PhaseTwoError>>;
 
+    /// Like [`finish_returning`](Self::finish_returning), for several writes that share one commit.
+    fn finish_together(
+        pool: &AtPool<Self>,
+        text: String,
+    ) -> BoxFuture<'_, Result<Vec<Self::Row>, PhaseTwoError>> {
+        Self::finish_returning(pool, text)
+    }
+
     /// The SQL that deletes the matching rows and returns their `columns`.
     fn delete_returning(table: &str, condition: &str, columns: &str) -> String {
         format!("DELETE FROM {table} WHERE {condition} RETURNING {columns}")

@@ -263,7 +263,7 @@ impl<DB: Server> Coordinator<DB> {
             .map(|&branch| BranchKey { xid, branch })
             .collect();
         if commit {
-            ledger::delete_undo(&self.pool, &keys)
+            ledger::delete_undo(&self.pool, &keys, None)
                 .await
                 .expect("deleted");
         } else {

@@ -273,7 +273,7 @@ pub(crate) async fn assert_outage<DB: TestDatabase>(url: &str, cause: &str) {
     let builder = AtPool::<DB>::builder(url).resource("test-db");
     let pool = builder.build(Arc::new(TestRegistrar::default()));
     let pool = pool.expect("no connection is needed yet");
-    let commit = ledger::delete_undo(&pool, &[key(1)]).await;
+    let commit = ledger::delete_undo(&pool, &[key(1)], None).await;
     let rollback = roll_back_as_agents_do(&pool, key(2), true).await;
     let login = pool.phase_two().acquire().await.expect_err(cause);
     assert!(

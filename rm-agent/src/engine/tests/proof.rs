@@ -364,7 +364,7 @@ async fn finish<W: World>(world: &mut W, xid: Xid, commit: bool, counts: &mut Co
     let keys: Vec<BranchKey> = keys.map(|branch| BranchKey { xid, branch }).collect();
     if commit {
         counts.committed += 1;
-        let deleted = ledger::delete_undo(pool, &keys).await;
+        let deleted = ledger::delete_undo(pool, &keys, None).await;
         deleted.expect("undo records are deleted");
     } else {
         counts.rolled_back += 1;

@@ -246,7 +246,7 @@ pub(super) async fn message_is_handled_again_after_its_global_transaction_rolls_
     let undecided = subscriber.receive(None, &payload).await;
     undecided.expect_err("a repeat is not acknowledged while the first may still roll back");
     f.registrar.release();
-    ledger::delete_undo(&f.pool, &[key(2)])
+    ledger::delete_undo(&f.pool, &[key(2)], None)
         .await
         .expect("committed");
     assert_eq!(receive().await, "1,9,a");

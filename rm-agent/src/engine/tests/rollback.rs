@@ -15,7 +15,7 @@ use crate::{
         AtPool,
         phase_two::{
             finish::{BranchKey, Ledger, LeftoverKind, PhaseTwoError, UndoPolicy},
-            ledger,
+            ledger, receipts,
         },
         tables::fence::Fences,
     },
@@ -57,12 +57,22 @@ pub(super) async fn commit_deletes_undo_records<DB: TestDatabase>() {
     }
     let keys: Vec<BranchKey> = (1..=3).map(key).collect();
     assert_eq!(
-        ledger::delete_undo(&f.pool, &keys[..2]).await,
+        ledger::delete_undo(&f.pool, &keys[..2], None).await,
         Ok(Vec::new())
     );
-    let again = ledger::delete_undo(&f.pool, &keys).await;
-    assert_eq!(again.as_deref(), Ok(&keys[..2]), "a repeat finds no record");
+    let receipt = receipts::key_for(&keys[1..]);
+    let again = ledger::delete_undo(&f.pool, &keys[1..], receipt).await;
+    assert_eq!(
+        again.as_deref(),
+        Ok(&keys[1..2]),
+        "a repeat finds no record"
+    );
     assert_eq!(f.undo_rows().await, 0);
+    for (ignored, expected) in [(None, &keys[..1]), (receipt, &keys[..])] {
+        let all = keys.iter().copied().collect();
+        let unproven = receipts::unproven(f.pool.phase_two(), all, ignored).await;
+        assert_eq!(unproven, Ok(expected.iter().copied().collect()));
+    }
 }
 
 pub(super) async fn dirty_write_is_reported_with_difference_and_repair_statement<
@@ -94,6 +104,27 @@ pub(super) async fn dirty_write_is_reported_with_difference_and_repair_statement
     assert_eq!(f.dump("stock").await, before);
     let again = f.roll_back(xid(1), 1).await;
     again.expect("all rows are as before");
+}
+
+pub(super) async fn repair_can_keep_the_other_writers_changes<DB: TestDatabase>() {
+    let (f, twin) = (
+        Fixture::<DB>::new(STOCK).await,
+        Fixture::<DB>::new(STOCK).await,
+    );
+    let branch = [
+        "UPDATE stock SET count = count - 3, code = 'p' WHERE product = 1",
+        "UPDATE stock SET count = 0, code = '1' WHERE product = 2",
+        "INSERT INTO stock VALUES (4, 4, 'd')",
+    ];
+    f.branch(xid(1), &branch).await.expect("commit");
+    let other = "UPDATE stock SET count = count + 50 WHERE product = 1; \
+                 UPDATE stock SET code = '2' WHERE product = 2";
+    f.execute(other).await;
+    twin.execute(other).await;
+    let (_, _, repair) = stuck(f.roll_back(xid(1), 1).await);
+    let (merging, _) = accede_proto::repair_sql::split(&repair);
+    f.execute(&merging.expect(&repair)).await;
+    assert_eq!(f.dump("stock").await, twin.dump("stock").await);
 }
 
 pub(super) async fn repair_statement_does_not_overwrite_a_later_change<DB: TestDatabase>() {
@@ -318,7 +349,7 @@ pub(super) async fn unreachable_database_is_reported_as_unavailable<DB: TestData
     let pool = pool.expect("no connection is needed yet");
     let error = pool.check().await.expect_err("the database is unreachable");
     assert!(matches!(error, Error::Database { .. }), "{error}");
-    let error = ledger::delete_undo(&pool, &[key(1)]).await;
+    let error = ledger::delete_undo(&pool, &[key(1)], None).await;
     let error = error.expect_err("gone");
     assert!(
         matches!(error, PhaseTwoError::Unavailable { .. }),
@@ -368,7 +399,7 @@ pub(super) async fn any_refused_connection_is_an_outage<DB: Server>() {
     let (server, _) = f.url.rsplit_once('/').expect("the URL has a database");
     let pool = f.another(&format!("{server}/is_being_restored"), |builder| builder);
     let results = [
-        ledger::delete_undo(&pool, &[key(1)]).await.map(drop),
+        ledger::delete_undo(&pool, &[key(1)], None).await.map(drop),
         roll_back_as_agents_do(&pool, key(1), true).await,
         Fences::open(&pool, key(1), "stock").await.map(drop),
         pool.begin_step(SOON).await.map(drop),

@@ -258,7 +258,7 @@ async fn a_commit_order_leaves_no_undo_record_behind() {
             xid: xid(1),
             branch: 1,
         };
-        ledger::delete_undo(&pool, &[key]).await
+        ledger::delete_undo(&pool, &[key], None).await
     });
     paused.resume_when_waiting(&deleted, "SELECT xid").await;
     assert_eq!(deleted.await.expect("ran"), Ok(Vec::new()));

@@ -94,7 +94,9 @@ async fn work(f: &Fixture, pool: &AtPool, id: i32) -> i64 {
         };
         if round.is_multiple_of(2) {
             balance += amount;
-            ledger::delete_undo(pool, &[key]).await.expect("finished");
+            ledger::delete_undo(pool, &[key], None)
+                .await
+                .expect("finished");
         } else if round.is_multiple_of(5) {
             phase_two::roll_back(pool, key, true, UndoPolicy::Check)
                 .await
@@ -248,7 +250,7 @@ async fn phase_two_is_durable_and_leaks_no_settings_in_shared_session() {
         let change = change(&pool, number as i32, 5, number);
         inside(xid(number), change).await.expect("commits");
     }
-    ledger::delete_undo(&pool, &[key(3)])
+    ledger::delete_undo(&pool, &[key(3)], None)
         .await
         .expect("finished");
     phase_two::roll_back(&pool, key(2), true, UndoPolicy::Check)

@@ -157,7 +157,7 @@ async fn phase_two_treats_read_only_server_as_unavailable() {
     for _ in 0..20 {
         let alone = f.roll_back(xid(1), 1).await;
         let together = phase_two::roll_back_batch(&f.pool, &[key(1)]).await;
-        let commit = ledger::delete_undo(&f.pool, &[key(2)]).await;
+        let commit = ledger::delete_undo(&f.pool, &[key(2)], None).await;
         for answer in [alone, together.map(drop), commit.map(drop)] {
             assert!(
                 matches!(answer, Err(PhaseTwoError::Unavailable { .. })),
@@ -168,7 +168,7 @@ async fn phase_two_treats_read_only_server_as_unavailable() {
     read_only(&f, false).await;
     let again = async || {
         f.roll_back(xid(1), 1).await?;
-        ledger::delete_undo(&f.pool, &[key(2)]).await
+        ledger::delete_undo(&f.pool, &[key(2)], None).await
     };
     // The pool closes its read-only connections one by one.
     while let Err(error) = again().await {

@@ -1,12 +1,13 @@
-//! Tests what an operator sees after the coordinator has gone back in time.
+//! Tests what an operator sees after the coordinator or a database has gone back in time.
 
 use std::{path::Path, process::Command};
 
-use accede_test_servers::until;
+use accede_proto::{Xid, v1::Status};
+use accede_test_servers::{postgres::Postgres, until};
 use accede_tests::daemon::Daemon;
 use anyhow::{Context as _, Result, ensure};
 
-use crate::fixture::{Fixture, TAKE};
+use crate::fixture::{Fixture, Proxy, TAKE};
 
 fn stop(f: &mut Fixture) -> Result<u16> {
     let coordinator = f.coordinator.take().context("it is running")?;
@@ -95,4 +96,58 @@ async fn restored_disk_lists_what_is_half_done_and_waits_for_a_recovery() -> Res
         .ok(&[&format!("ROLLBACK PREPARED '{name}'")])
         .await?;
     f.until_metric("accede_orphans 1").await
+}
+
+/// Commits a global transaction with one statement, as soon as the proxy has a database.
+async fn commit(f: &Fixture, proxy: &Proxy, sql: &str) -> Result<Xid> {
+    until(async || {
+        let xid = f.begin().await?;
+        if let Err(error) = async { proxy.client_in(xid).await?.ok(&[sql]).await }.await {
+            return f.roll_back(xid).await.and(Err(error));
+        }
+        f.commit(xid).await?;
+        ensure!(f.ended(xid).await? == Status::Committed);
+        Ok(xid)
+    })
+    .await
+}
+
+/// Has a lossless failover, and returns a transaction that the next one will lose.
+async fn transaction_at_risk(f: &Fixture, server: &Postgres, proxy: &Proxy) -> Result<Xid> {
+    commit(f, proxy, TAKE).await?;
+    server.add_lagging_replica();
+    server.fail_over();
+    commit(f, proxy, TAKE).await?;
+    server.add_lagging_replica();
+    commit(f, proxy, "TABLE stock").await?;
+    commit(f, proxy, TAKE).await
+}
+
+async fn until_only_loss_is(f: &Fixture, xid: Xid) -> Result<()> {
+    f.until_metric("accede_undo_missing_total 1").await?;
+    let status = f.accede(&["status", "--json"]).await?;
+    ensure!(status.contains(&format!("(1 in all): {xid}.")), "{status}");
+    Ok(())
+}
+
+#[tokio::test]
+async fn new_proxy_names_the_transaction_that_a_failover_has_lost() -> Result<()> {
+    let server = Postgres::start();
+    let f = Fixture::on(server.url("postgres")).await?;
+    let lost = transaction_at_risk(&f, &server, &f.proxy(&[]).await?).await?;
+    server.fail_over();
+    let _proxy = f.proxy(&[]).await?;
+    until_only_loss_is(&f, lost).await
+}
+
+#[tokio::test]
+async fn lost_held_session_is_named_although_the_coordinator_has_restarted() -> Result<()> {
+    let server = Postgres::start();
+    let mut f = Fixture::on(server.url("postgres")).await?;
+    let proxy = f.proxy(&["--mode", "held"]).await?;
+    let lost = transaction_at_risk(&f, &server, &proxy).await?;
+    let (data, port) = (f.home.path().join("data"), stop(&mut f)?);
+    server.fail_over();
+    start(&mut f, &data, port).await?;
+    until_only_loss_is(&f, lost).await
 }

@@ -73,6 +73,7 @@ impl Agent {
                         epoch: order.epoch,
                         resource: order.resource.clone(),
                         result: Some(branch_finished::Result::Finished(Empty {})),
+                        ..BranchFinished::default()
                     };
                     reader.send(0, Body::Finished(finished)).await;
                 } else if let Some(waiter) = reader

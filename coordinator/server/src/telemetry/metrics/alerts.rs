@@ -127,9 +127,9 @@ pub const ALERTS: &[Alert] = &[
         above: 0.0,
         minutes: 0,
         critical: true,
-        summary: "A database has probably lost branches of committed transactions, in a failover or a restore.",
-        action: "search the coordinator's log for: no undo record; see docs/operations/troubleshooting.md",
-        page: "/console/participants",
+        summary: "A database has lost branches of committed transactions, in a failover or a restore.",
+        action: "accede status names the transactions; see docs/operations/troubleshooting.md",
+        page: "/console",
         value: Value::Over(10, |a, b| (b.lost_branches - a.lost_branches) as f64),
     },
     Alert {

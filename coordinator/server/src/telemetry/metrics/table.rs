@@ -100,8 +100,7 @@ pub(super) const UNDO_MISSING: Metric = counter(
     "accede_undo_missing_total",
     "",
     "branches",
-    "AT branches whose first commit order found no undo record. Their database has probably \
-     lost them.",
+    "Branches of committed transactions that their database has lost, in a failover or a restore.",
 );
 pub(super) const REFUSED_WRITES: Metric = counter(
     "accede_refused_writes_total",

@@ -233,7 +233,7 @@ impl<'a> Round<'a> {
                 run(&mut self.shadow, sql).await;
             }
             run(&mut self.shadow, "COMMIT").await;
-            let deleted = ledger::delete_undo(&self.pool, &keys).await;
+            let deleted = ledger::delete_undo(&self.pool, &keys, None).await;
             deleted.expect("undo records are deleted");
         } else {
             for key in keys {

@@ -1,13 +1,13 @@
-//! Tests failover of a service's database to a lagging replica.
+//! Tests failover of a service's database to a lagging replica, and its restore from a dump.
 
 use std::sync::Arc;
 
 use accede_rm_agent::{FencedTransaction, message::Received, subscriber};
-use accede_test_servers::postgres::Postgres;
+use accede_test_servers::{mariadb, postgres::Postgres};
 use accede_tests::order;
 use accede_tm_client::{Options, TransactionClient};
 use rustix::process::Signal;
-use sqlx::{Connection as _, PgConnection};
+use sqlx::{Connection as _, MySqlPool, PgConnection};
 
 use super::*;
 
@@ -125,17 +125,46 @@ async fn a_branch_that_was_lost_before_its_commit_is_reported() -> Result<()> {
     let lost = place().await?;
     let xid = lost.xid().to_string();
     server.fail_over();
-    // Restart the agent. Its connections have just died, so the first order would fail, and a
-    // repeated order cannot tell that the undo record was lost.
-    agent.shutdown().await;
-    let _agent = f.agent().postgres("orders", &url).start().await?;
     commit(lost).await?;
     counts(1).await?;
-    let log = f.daemon.output();
-    ensure!(
-        log.lines()
-            .any(|line| line.contains("no undo record") && line.contains(&xid)),
-        "{log}"
+    f.says("status", &xid).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn dump_that_is_loaded_into_a_running_mariadb_names_the_later_transactions() -> Result<()> {
+    let (f, url) = (Fixture::new("").await?, mariadb::database().await);
+    schema::create(&url).await?;
+    let agent = f.agent().mariadb("orders", &url).start().await?;
+    let (pool, direct) = (
+        agent.mariadb_pool("orders")?,
+        MySqlPool::connect(&url).await?,
     );
-    Ok(())
+    let client = TransactionClient::connect(f.daemon.url()).await?;
+    let execute = async |sql| sqlx::raw_sql(sql).execute(&direct).await;
+    let place = async || {
+        let global = client.begin(Options::new("order")).await?;
+        let (xid, mut branch) = (global.xid(), pool.begin_in(global.xid()).await?);
+        sqlx::query("INSERT INTO orders VALUES ()")
+            .execute(&mut branch)
+            .await?;
+        branch.commit().await?;
+        order::end(&client, global, true, SOON).await?;
+        let why = format!("tx why {xid}");
+        let over = async || f.accede(&why).await.ok()?.find("has committed");
+        eventually("the commit finishes", SOON, over).await?;
+        anyhow::Ok(xid.to_string())
+    };
+    execute("CREATE TABLE orders (id serial PRIMARY KEY)").await?;
+    place().await?;
+    execute("CREATE TABLE dump AS SELECT * FROM accede_fence").await?;
+    let lost = [place().await?, place().await?];
+    execute("BEGIN; DELETE FROM accede_fence; INSERT INTO accede_fence SELECT * FROM dump; COMMIT")
+        .await?;
+    place().await?;
+
+    let list = format!("(2 in all): {}.", lost.join(", "));
+    let named = async || f.accede("status --json").await.ok()?.find(&list);
+    eventually("the status names them", SOON, named)
+        .await
+        .map(drop)
 }
