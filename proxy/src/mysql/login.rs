@@ -98,8 +98,8 @@ pub(super) async fn log_in(
 /// The TLS to offer a client.
 ///
 /// Once a restart has emptied the cache of `caching_sha2_password`, drivers such as Connector/J log in
-/// only over TLS. MySQL generates a certificate for that, and so does the proxy in front of it, provided
-/// that its own connection to the server can be secure too.
+/// only over TLS, and MariaDB's clients demand it since 11.4. Those servers generate a certificate, and so
+/// does the proxy in front of them, provided that its own connection to the server can be secure too.
 fn acceptor<'a>(shared: &'a Shared, greeting: &Greeting) -> Option<&'a TlsAcceptor> {
     let upstream = &shared.upstream;
     let is_secure = upstream.is_unix_socket()
@@ -109,7 +109,7 @@ fn acceptor<'a>(shared: &'a Shared, greeting: &Greeting) -> Option<&'a TlsAccept
     let generated = shared
         .generated_tls
         .as_ref()
-        .filter(|_| is_secure && !greeting.is_mariadb);
+        .filter(|_| is_secure && (greeting.offers_tls || !greeting.is_mariadb));
     shared.clients.tls.as_ref().or(generated)
 }
 

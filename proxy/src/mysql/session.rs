@@ -133,13 +133,13 @@ impl<'a> Session<'a> {
             }
             match self.dispatch(first).await {
                 Err(Failure::Statement(error)) => {
-                    self.note_error(error.number).await;
+                    self.note_error(error.number, &error.message).await;
                     self.client.send([error.packet()]).await?;
                 }
                 result => result?,
             }
             self.is_writing = false;
-            self.give_back_turns().await?;
+            self.after_command().await?;
         }
     }
 
@@ -344,7 +344,10 @@ impl<'a> Session<'a> {
             }
             // A client that has the error may ask for the global commit at once.
             match recovered {
-                Ok(()) => self.note_error(number).await,
+                Ok(()) => {
+                    self.note_error(number, &String::from_utf8_lossy(&last))
+                        .await
+                }
                 Err(_) => self.note_server_lost().await,
             }
             self.client.write(&last).await?;

@@ -50,7 +50,7 @@ pub struct Failed {
     pub cause: Cause,
     /// The statement's text shows that it writes.
     pub is_write: bool,
-    /// The error's SQLSTATE and constraint, or its number on MySQL. Its message may quote a row, which
+    /// The error's SQLSTATE, or its number on MySQL, and its constraint. Its message may quote a row, which
     /// must not reach the coordinator.
     pub code: String,
 }

@@ -444,7 +444,27 @@ pub(crate) trait Dialect: Poolable + Driver {
     /// be recorded as one of the branch's changes.
     fn after_own_row(_: &mut AtConnection<Self>) {}
 
+    /// The id of an INSERT's first message, if the database does not [reorder](super::tables::messages::published)
+    /// messages at the commit itself.
+    fn first_message_id(_: &Self::QueryResult) -> Option<u64> {
+        None
+    }
+
+    /// Gives new ids to the transaction's messages that have a key. Each is named by the first id of its INSERT,
+    /// and its place there.
+    fn renumber_messages(
+        _: &mut Self::Connection,
+        _rows: Vec<(u64, u64)>,
+    ) -> BoxFuture<'_, Result<(), sqlx::Error>> {
+        Box::pin(std::future::ready(Ok(())))
+    }
+
     // --- ordinary work
+
+    /// The text with this number in place of its calls of `ROW_COUNT()`, if it has any.
+    fn with_row_count(_sql: &str, _count: i64) -> Option<String> {
+        None
+    }
 
     /// Whether a statement only reads, if the database allows telling that without a plan.
     fn is_read_by_text(_: &Statement<Self>) -> Option<bool> {

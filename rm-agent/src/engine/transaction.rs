@@ -46,6 +46,7 @@ use super::{
     },
     xa::Ending,
 };
+use crate::engine::tables::messages::published::Published;
 use crate::{
     context::Kind,
     error::{Error, is_retryable},
@@ -137,6 +138,9 @@ pub struct AtConnection<DB: Dialect> {
     holder: Option<Xid>,
     /// Whether to wake the relay after the commit.
     pub(crate) has_published: bool,
+    pub(crate) published: Published,
+    /// The rows that the last statement has changed, if the agent has sent others behind it.
+    row_count: Option<u64>,
     /// Statements that write messages and have not been sent yet.
     deferred: String,
     kind: Kind,
@@ -182,6 +186,8 @@ impl<DB: Dialect> AtConnection<DB> {
             is_aborted: false,
             holder: None,
             has_published: false,
+            published: Published::default(),
+            row_count: None,
             deferred: String::new(),
             kind,
             modes: Modes::default(),

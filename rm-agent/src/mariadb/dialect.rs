@@ -14,6 +14,7 @@ use super::{
     failure,
     plan::Plan,
     pool, privileges, proxied, quotes,
+    row_count::{mentions_row_count, with_row_count},
     server::Server,
     session, start_check, undone,
 };
@@ -309,6 +310,22 @@ impl Dialect for MySql {
 
     fn after_own_row(connection: &mut AtConnection) {
         connection.own_branch().own.has_work = true;
+    }
+
+    fn first_message_id(done: &Self::QueryResult) -> Option<u64> {
+        Some(done.last_insert_id())
+    }
+
+    fn renumber_messages(
+        connection: &mut MySqlConnection,
+        rows: Vec<(u64, u64)>,
+    ) -> BoxFuture<'_, Result<(), sqlx::Error>> {
+        Box::pin(super::messages::renumber(connection, rows))
+    }
+
+    fn with_row_count(sql: &str, count: i64) -> Option<String> {
+        let text = mentions_row_count(sql.as_bytes()).then(|| with_row_count(sql, count));
+        text.flatten()
     }
 
     fn record_everything(connection: &mut AtConnection) -> BoxFuture<'_, Result<(), sqlx::Error>> {

@@ -14,6 +14,7 @@ mod images;
 mod insert;
 mod keys;
 mod locking;
+mod messages;
 mod missed;
 mod ordinary;
 mod own_tables;
@@ -26,6 +27,7 @@ mod queues;
 mod quotes;
 mod record;
 mod resync;
+pub(crate) mod row_count;
 mod run;
 #[cfg(feature = "schema")]
 pub(crate) mod schema;

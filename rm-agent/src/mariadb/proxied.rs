@@ -36,6 +36,7 @@ use crate::{
     engine::{
         reads::Basis,
         searches::Reader,
+        tables::messages::published::Published,
         transaction::{
             answer::{Answer, AnswerNotes},
             branch::Branch,
@@ -85,6 +86,8 @@ pub struct Loan {
     turns: LocalTurns,
     /// What the client's transaction has searched, if no other basis has that.
     ordinary_basis: Basis,
+    /// The messages of the client's transaction, if that belongs to no global one.
+    published: Published,
     reader: Reader,
     relaying: Option<searches::Relaying>,
     /// Whether the transaction is at REPEATABLE READ, if it has a level of its own.
@@ -136,6 +139,7 @@ impl Loan {
             reads: reads::EarlyReads::default(),
             turns: LocalTurns::default(),
             ordinary_basis: Basis::default(),
+            published: Published::default(),
             reader: Reader::default(),
             relaying: None,
             repeats_reads_once: None,

@@ -9,7 +9,10 @@ pub use crate::{
         searches::Reader,
         transaction::answer::{Answer, AnswerNotes},
     },
-    mariadb::proxied::{Loan, Ordinary, Parameter, ROLLBACK, Work, count_undos, forget_tables},
+    mariadb::{
+        proxied::{Loan, Ordinary, Parameter, ROLLBACK, Work, count_undos, forget_tables},
+        row_count::{mentions_row_count, with_row_count},
+    },
 };
 use crate::{
     at::{

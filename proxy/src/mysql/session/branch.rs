@@ -277,7 +277,7 @@ impl Session<'_> {
         self.judge(Writes::go_on).await;
         if !self.has_branch() {
             self.writes = Writes::default();
-            return Ok(());
+            return self.order_messages().await;
         }
         self.writes.note_commit();
         let committed = lend!(self, loan => loan.commit());

@@ -11,25 +11,47 @@ use super::Session;
 use crate::{loss, mysql::failure::Failure};
 
 const DUPLICATE_ENTRY: u16 = 1062;
+/// The errors of foreign keys, and of checks on MySQL and on MariaDB. Their messages quote no values.
+const VIOLATIONS: [u16; 4] = [1451, 1452, 3819, 4025];
 
 /// The number with which drivers report a lost connection.
 const SERVER_LOST: u16 = 2013;
 
+/// The name of the constraint that an error reports. It never returns a part of a row's value.
+fn constraint(number: u16, message: &str) -> Option<&str> {
+    match number {
+        DUPLICATE_ENTRY => Some(message.strip_suffix('\'')?.rsplit_once(" for key '")?.1),
+        _ if VIOLATIONS.contains(&number) => {
+            let rest = ["CONSTRAINT `", "constraint '"].into_iter();
+            let rest = rest.filter_map(|start| message.split_once(start)).next()?.1;
+            rest.split(['`', '\'']).next()
+        }
+        _ => None,
+    }
+}
+
 impl Session<'_> {
     /// Notes an error before the client gets it.
-    pub(super) async fn note_error(&mut self, number: u16) {
+    pub(super) async fn note_error(&mut self, number: u16, message: &str) {
         let cause = match number {
             Error::DEADLOCK => Cause::Conflict,
             DUPLICATE_ENTRY => Cause::Duplicate,
             _ => Cause::Other,
         };
-        self.note_failure(cause, number).await;
+        let code = match constraint(number, message) {
+            Some(name) => format!("{number} on the constraint {name:?}"),
+            None => number.to_string(),
+        };
+        self.note_failure(cause, code).await;
     }
 
     /// Ends the open transaction with the connection.
     pub(crate) async fn note_end(&mut self, failure: Option<&Failure>) {
         match failure {
-            Some(Failure::Fatal(error)) => self.note_failure(Cause::Disconnect, error.number).await,
+            Some(Failure::Fatal(error)) => {
+                self.note_failure(Cause::Disconnect, error.number.to_string())
+                    .await
+            }
             Some(_) if !self.client.is_gone => self.note_server_lost().await,
             _ => {}
         }
@@ -37,10 +59,11 @@ impl Session<'_> {
     }
 
     pub(super) async fn note_server_lost(&mut self) {
-        self.note_failure(Cause::Disconnect, SERVER_LOST).await;
+        self.note_failure(Cause::Disconnect, SERVER_LOST.to_string())
+            .await;
     }
 
-    async fn note_failure(&mut self, cause: Cause, number: u16) {
+    async fn note_failure(&mut self, cause: Cause, code: String) {
         let Some(xid) = self.scope.xid() else {
             return;
         };
@@ -48,7 +71,7 @@ impl Session<'_> {
             xid,
             cause,
             is_write: self.is_writing,
-            code: number.to_string(),
+            code,
         };
         let mut is_final = self.aborted.is_none() && !self.has_branch();
         // A first write that is refused begins no branch, but its savepoint still counts.

@@ -66,6 +66,7 @@ impl Session<'_> {
                 Err(Failure::Statement(error)) if is_refusal(&error) => {}
                 ran => {
                     self.has_plain_work |= is_pending_write && ran.is_ok();
+                    self.note_ordinary(sql, None);
                     return ran.map(|()| true);
                 }
             }
@@ -97,11 +98,15 @@ impl Session<'_> {
     }
 
     /// Follows each command, which may have ended the transaction.
-    pub(super) async fn give_back_turns(&mut self) -> Result<(), Failure> {
-        if let Some(lender) = self.lender.as_mut().filter(|it| it.loan.has_turns())
+    pub(super) async fn after_command(&mut self) -> Result<(), Failure> {
+        if let Some(lender) = self
+            .lender
+            .as_mut()
+            .filter(|it| it.loan.has_turns() || it.loan.has_messages())
             && !self.server.is_in_transaction().await?
         {
             lender.loan.give_back_turns();
+            lender.loan.forget_messages();
         }
         Ok(())
     }
@@ -171,6 +176,9 @@ impl Session<'_> {
             self.check_ordinary(&mut ordinary, known, !is_wrapped)
                 .await?;
         }
+        if is_open {
+            self.note_ordinary(&sql, answer::inserted_rows(&end).filter(|_| is_readable));
+        }
         let count = answer::affected_rows(&end);
         self.row_count = RowCount::Current(count.map_or(-1, u64::cast_signed));
         if is_wrapped {
@@ -183,6 +191,24 @@ impl Session<'_> {
         };
         self.client.send([end]).await?;
         Ok(response)
+    }
+
+    fn note_ordinary(&mut self, sql: &str, inserted: Option<(u64, u64)>) {
+        if let Some(lender) = &mut self.lender {
+            lender.loan.note_ordinary(sql, inserted);
+        }
+    }
+
+    /// Precedes the commit of a transaction that is no branch.
+    pub(super) async fn order_messages(&mut self) -> Result<(), Failure> {
+        if !(self.lender.as_ref()).is_some_and(|it| it.loan.has_early_messages()) {
+            return Ok(());
+        }
+        let renumbered = lend!(self, loan => loan.renumber_messages());
+        if matches!(renumbered, Err(Failure::Statement(_))) {
+            self.roll_back().await?;
+        }
+        renumbered
     }
 
     /// Holds DDL back while its tables have undecided rows.

@@ -27,6 +27,14 @@ pub fn affected_rows(packet: &[u8]) -> Option<u64> {
     Fields(packet.strip_prefix(&[0])?).number().ok()
 }
 
+/// The first generated id and the row count of an OK packet.
+#[must_use]
+pub fn inserted_rows(packet: &[u8]) -> Option<(u64, u64)> {
+    let mut fields = Fields(packet.strip_prefix(&[0])?);
+    let count = fields.number().ok()?;
+    Some((fields.number().ok()?, count))
+}
+
 /// An OK or EOF packet with other status flags.
 ///
 /// # Errors

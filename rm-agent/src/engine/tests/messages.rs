@@ -83,7 +83,7 @@ pub(super) async fn a_message_of_a_branch_waits_for_the_global_decision<DB: Test
         ("2".to_owned(), Disposition::Wait),
     ];
     assert_eq!(f.outbox().await, waiting);
-    ledger::delete_undo(&f.pool, &[key(1)])
+    ledger::delete_undo(&f.pool, &[key(1)], None)
         .await
         .expect("committed");
     f.roll_back(xid(2), 1).await.expect("undone");
@@ -411,6 +411,39 @@ pub(super) async fn xa_message_is_invisible_until_the_branch_commits<DB: Server>
         ended.expect("ended");
     }
     assert_eq!(g.f.outbox().await, [("1".to_owned(), Disposition::Send)]);
+}
+
+pub(super) async fn early_message_comes_after_those_that_commit_before_it<DB: Server>() {
+    let g = XaFixture::<DB>::new().await;
+    let message = |body: &str| Message::new("order.changed", body.to_owned()).key(1);
+    // Publishes, is overtaken by another transaction, and then runs another statement.
+    macro_rules! overtake {
+        ($transaction:ident) => {
+            $transaction.publish(message("paid")).await.expect("written");
+            g.f.execute("INSERT INTO accede_outbox (topic, ordering_key, body) VALUES ('order.changed', '1', 'held')")
+                .await;
+            let later = sqlx::raw_sql("SELECT 1").execute(&mut $transaction);
+            later.await.expect("runs");
+        };
+    }
+    let mut branch = g.f.pool.begin_in(xid(1)).await.expect("begins");
+    overtake!(branch);
+    branch.commit().await.expect("commits");
+
+    let mut prepared = g.xa.begin_in(xid(2)).await.expect("begins");
+    overtake!(prepared);
+    prepared.commit().await.expect("prepared");
+    g.commit(2).await.expect("commits");
+
+    let pool = &g.f.pool;
+    let mut step = pool.begin_step(limits::LOCK_WAIT).await.expect("begins");
+    pool.claim(&mut step, key(3), "pay").await.expect("its row");
+    overtake!(step);
+    let closed = pool.close_fence(&mut step, key(3), Some(Status::Confirmed), None);
+    closed.await.expect("commits");
+
+    let bodies = Vec::from_iter(g.f.outbox().await.into_iter().map(|(body, _)| body));
+    assert_eq!(bodies, ["held", "paid"].repeat(3));
 }
 
 /// An open transaction that has published a message does not block the relay's reads and deletes,

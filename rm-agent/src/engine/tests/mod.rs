@@ -179,6 +179,7 @@ macro_rules! everywhere {
                 commit_deletes_undo_records,
                 dirty_write_is_reported_with_difference_and_repair_statement,
                 repair_statement_does_not_overwrite_a_later_change,
+                repair_can_keep_the_other_writers_changes,
                 operator_can_force_an_undo_or_accept_a_dirty_write,
                 rollback_is_stuck_if_the_undo_record_is_missing_or_corrupt,
                 undo_never_cascades_to_rows_of_other_writers,
@@ -289,6 +290,7 @@ macro_rules! on_servers {
             }
             messages {
                 xa_message_is_invisible_until_the_branch_commits,
+                early_message_comes_after_those_that_commit_before_it,
                 relay_and_publishers_do_not_block_each_other,
             }
             lock_waits {

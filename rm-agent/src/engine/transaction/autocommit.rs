@@ -14,6 +14,7 @@ use super::{
 };
 use crate::engine::{
     dialect::{Dialect, Step, Steps},
+    tables::messages::published::Published,
     xa::Ending,
 };
 
@@ -83,6 +84,7 @@ impl<DB: Dialect> AtConnection<DB> {
         self.savepoints = Savepoints::new(DB::SAVEPOINTS_REPLACE);
         self.writes = Writes::of_transaction(kind);
         self.deferred.clear();
+        self.published = Published::default();
         self.resume().await
     }
 

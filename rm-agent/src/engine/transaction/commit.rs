@@ -51,6 +51,12 @@ impl<DB: Dialect> AtConnection<DB> {
             }
             State::Broken(reason) => return Err(self.refuse_broken(&reason).await),
         }
+        if let Err(error) = self.published.renumber::<DB>(self.pooled.get()).await {
+            self.retryable = is_retryable(&error);
+            // The connection is closed if this fails, which rolls back as well.
+            let _ = self.pooled.roll_back().await;
+            return Err(error);
+        }
         let result = match self.branch.take() {
             None => self.end_locally().await,
             Some(mut branch) => {

@@ -26,7 +26,8 @@ impl<DB: OwnTables> AtConnection<DB> {
             .watch()
             .over(DB::write_message(&self.pool, self.pooled.get(), row))
             .await;
-        self.after_message(written.map(drop), outbox::explain::<DB>)
+        let written = written.map(|done| self.published.note::<DB>(&done));
+        self.after_message(written, outbox::explain::<DB>)
     }
 
     /// Begins the branch, if necessary, before it writes a message.
@@ -80,7 +81,9 @@ impl<DB: OwnTables> AtConnection<DB> {
         let was_clean = self.pooled.begin_call().await?;
         let written = DB::write_message(&self.pool, self.pooled.get(), row).await;
         self.pooled.end_call(was_clean);
-        written.map(drop).map_err(outbox::explain::<DB>)
+        self.published
+            .note::<DB>(&written.map_err(outbox::explain::<DB>)?);
+        Ok(())
     }
 }
 

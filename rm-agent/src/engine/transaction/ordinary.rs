@@ -17,7 +17,7 @@ mod script;
 pub(crate) mod text;
 
 use futures_util::{StreamExt as _, future::BoxFuture, stream};
-use sqlx::Either;
+use sqlx::{Either, SqlSafeStr as _};
 
 use self::text::{Text, Verb, commits_first};
 use super::{
@@ -92,6 +92,25 @@ impl<DB: Dialect> AtConnection<DB> {
         matches!(self.kind, Kind::Ordinary)
     }
 
+    /// Returns the output of a statement behind which the agent may have sent its own.
+    fn counted<'c>(&mut self, steps: Vec<Step<DB>>) -> Steps<'c, DB> {
+        self.row_count = match &steps[..] {
+            [Either::Left(done)] => Some(DB::rows_changed(done)),
+            _ => None,
+        };
+        replay::<DB>(steps)
+    }
+
+    /// Precedes each statement, which may ask for that count.
+    pub(super) fn with_row_count(&mut self, mut statement: Statement<DB>) -> Statement<DB> {
+        let count = self.row_count.take().map(u64::cast_signed);
+        if let Some(sql) = count.and_then(|it| DB::with_row_count(statement.sql.as_str(), it)) {
+            statement.sql = sqlx::AssertSqlSafe(sql).into_sql_str();
+            return statement.cached(false);
+        }
+        statement
+    }
+
     /// Runs a statement on a connection that has no open transaction.
     pub(super) fn start_ordinary_alone(
         &mut self,
@@ -120,7 +139,7 @@ impl<DB: Dialect> AtConnection<DB> {
                         self.reset().await?;
                         DB::wait_in_advance(self, &statement).await?;
                     }
-                    steps => return steps.map(replay::<DB>),
+                    steps => return steps.map(|steps| self.counted(steps)),
                 },
                 Verb::Rows | Verb::Script => DB::wait_in_advance(self, &statement).await?,
                 _ if DB::needs_transaction(&self.pool, &statement) => {
@@ -221,7 +240,7 @@ impl<DB: Dialect> AtConnection<DB> {
             }
             if !self.own_branch().plans_nothing {
                 match self.try_planned(statement.clone()).await {
-                    Ok(Some(steps)) => return Ok(replay::<DB>(steps)),
+                    Ok(Some(steps)) => return Ok(self.counted(steps)),
                     Ok(None) => return Ok(self.run_unchanged(statement)),
                     Err(error) if self.can_run_unplanned(&error) => {
                         tracing::debug!(%error, "could not tell an ordinary statement's rows");
@@ -270,7 +289,7 @@ impl<DB: Dialect> AtConnection<DB> {
                 let reviewed = self.end_search().await;
                 reviewed.map_err(|error| self.fail_with(error.into()))?;
                 self.state = State::Open;
-                Ok(replay::<DB>(steps))
+                Ok(self.counted(steps))
             }
             Err(failed) => Err(self.note_failed(failed)),
         }

@@ -19,9 +19,11 @@ impl<DB: Dialect> AtConnection<DB> {
         &mut self,
         statement: Statement<DB>,
     ) -> Result<Steps<'_, DB>, sqlx::Error> {
+        let statement = self.with_row_count(statement);
         if self.autocommits {
             return self.start_autocommit(statement).await;
         }
+        self.published.note_statement(statement.sql.as_str());
         self.roll_back_dropped().await?;
         if self.branch.is_none() {
             return self.start_non_branch(statement).await;

@@ -10,6 +10,7 @@ use super::{
     searches::Searches,
     statement::{Text, Writes},
 };
+use crate::engine::tables::messages::published::Published;
 use crate::{
     at::savepoint::SavepointCommand,
     context::Kind,
@@ -112,6 +113,7 @@ pub struct XaConnection<DB: Concurrent> {
     /// The pool requires a global transaction for writes, and there is none.
     only_reads: bool,
     pub(crate) writes: Reported,
+    pub(crate) published: Published,
 }
 
 impl<DB: Concurrent> fmt::Debug for XaConnection<DB> {
@@ -150,6 +152,7 @@ impl<DB: Concurrent> XaConnection<DB> {
             retryable: false,
             only_reads: matches!(kind, Kind::ReadOnly),
             writes,
+            published: Published::default(),
         }
     }
 
@@ -195,6 +198,7 @@ impl<DB: Concurrent> XaConnection<DB> {
 
     async fn end(&mut self) -> Result<(), sqlx::Error> {
         self.resume().await?;
+        self.published.renumber::<DB>(self.pooled.get()).await?;
         if let Some(xid) = self.xid()
             && (self.has_written
                 || self.searches.may_have_notified
@@ -269,6 +273,7 @@ impl<DB: Concurrent> XaConnection<DB> {
         &mut self,
         statement: Statement<DB>,
     ) -> Result<Steps<'_, DB>, sqlx::Error> {
+        self.published.note_statement(statement.sql.as_str());
         let statement = self.normalize(statement).await?;
         let sql = statement.sql.as_str();
         let seen = DB::inspect(self, sql).await?;

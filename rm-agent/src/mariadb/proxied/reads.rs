@@ -109,7 +109,7 @@ impl Loan {
     /// Follows each BEGIN, COMMIT or ROLLBACK that the proxy relays. A retry of the next transaction
     /// would not repeat the reads so far.
     pub fn forget_reads(&mut self) {
-        (self.reads, self.ordinary_basis) = Default::default();
+        (self.reads, self.ordinary_basis, self.published) = Default::default();
     }
 }
 

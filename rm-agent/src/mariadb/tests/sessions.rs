@@ -131,3 +131,21 @@ async fn modes_of_a_transaction_end_with_its_commit() {
         .await;
     }
 }
+
+#[tokio::test]
+async fn row_count_in_ordinary_work_is_that_of_the_applications_statement() {
+    let f = one_connection().await;
+    f.execute("INSERT INTO t VALUES (2, 0)").await;
+    crate::local(async {
+        let mut connection = f.pool.acquire().await.expect("connects");
+        for sql in ["DO 0", "BEGIN"] {
+            connection.execute(sql).await.expect(sql);
+            let update = connection.execute("UPDATE t SET id = id + 10");
+            update.await.expect("updates");
+            let count = sqlx::query_scalar::<_, i64>("SELECT ROW_COUNT()");
+            let count = count.fetch_one(&mut *connection).await;
+            assert_eq!(count.expect("counts"), 2, "{sql}");
+        }
+    })
+    .await;
+}

@@ -11,7 +11,7 @@ use crate::{
     engine::{
         phase_two::finish::{BranchKey, PhaseTwoError},
         pool::{AtPool, connection::PooledConnection},
-        tables::own_tables::OwnTables,
+        tables::{messages::published::Published, own_tables::OwnTables},
         transaction::{branch::left, nesting, outcome::NotCommitted, watch::Watch},
     },
     error::Error,
@@ -66,7 +66,12 @@ impl<DB: OwnTables> Fences for AtPool<DB> {
         tried: Tried<'t>,
     ) -> BoxFuture<'t, Result<(), NotCommitted>> {
         Box::pin(async move {
-            let FencedTransaction { pooled, begun, .. } = transaction;
+            let FencedTransaction {
+                pooled,
+                begun,
+                published,
+                ..
+            } = transaction;
             let broken = |reason: &str| NotCommitted {
                 error: Error::Broken {
                     reason: reason.to_owned(),
@@ -79,6 +84,11 @@ impl<DB: OwnTables> Fences for AtPool<DB> {
             if !pooled.peek().is_in_transaction() {
                 return Err(broken(ROLLED_BACK));
             }
+            let renumbered = published.renumber::<DB>(pooled.get()).await;
+            renumbered.map_err(|error| NotCommitted {
+                error: Error::database("ordering the branch's messages")(error),
+                certain: true,
+            })?;
             let insert = format!(
                 "INSERT INTO {} (xid, branch_id, status, resource, payload, created) \
                  VALUES ({}, {}, {}, {}, {}, {})",
@@ -118,6 +128,7 @@ impl<DB: OwnTables> Fences for AtPool<DB> {
                 begun: None,
                 key: Some(key),
                 is_undecided: false,
+                published: Published::default(),
             };
             Ok((transaction, status))
         })
@@ -265,6 +276,11 @@ async fn commit_after<DB: OwnTables>(
             reason: format!("the local transaction cannot commit: {ROLLED_BACK}"),
         });
     }
+    let FencedTransaction {
+        pooled, published, ..
+    } = transaction;
+    let renumbered = published.renumber::<DB>(pooled.get()).await;
+    renumbered.map_err(|error| DB::failure_of_handler(&error))?;
     let commit = DB::commit_fenced(transaction.begun.is_some());
     let closed = DB::send_commit(
         transaction.pooled.get(),
@@ -295,6 +311,7 @@ async fn begin<DB: OwnTables>(
         begun: Some(begun),
         key: None,
         is_undecided: false,
+        published: Published::default(),
     })
 }
 

@@ -6,7 +6,10 @@ use crate::engine::{
     dialect::Steps,
     phase_two::finish::BranchKey,
     pool::{AtPool, connection::PooledConnection},
-    tables::own_tables::{Begun, OwnTables},
+    tables::{
+        messages::published::Published,
+        own_tables::{Begun, OwnTables},
+    },
     transaction::statement::Statement,
 };
 
@@ -26,6 +29,7 @@ pub struct FencedTransaction<DB: OwnTables> {
     /// The global decision is still pending, so this work may be rolled back without a trace. False
     /// for a saga step, which takes effect immediately.
     pub(super) is_undecided: bool,
+    pub(crate) published: Published,
 }
 
 impl<DB: OwnTables> FencedTransaction<DB> {
@@ -68,6 +72,7 @@ impl<DB: OwnTables> FencedTransaction<DB> {
         &mut self,
         statement: Statement<DB>,
     ) -> Result<Steps<'_, DB>, sqlx::Error> {
+        self.published.note_statement(statement.sql.as_str());
         Ok(DB::fetch_many(self.pooled.get(), statement))
     }
 }
@@ -90,6 +95,7 @@ impl<DB: OwnTables> std::ops::Deref for FencedTransaction<DB> {
 
 impl<DB: OwnTables> std::ops::DerefMut for FencedTransaction<DB> {
     fn deref_mut(&mut self) -> &mut DB::Connection {
+        self.published.note_statement("");
         self.pooled.get()
     }
 }

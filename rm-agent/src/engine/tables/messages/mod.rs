@@ -10,6 +10,7 @@ pub(crate) mod outgoing;
 pub(crate) mod parked;
 pub(crate) mod position;
 pub(crate) mod publish;
+pub(crate) mod published;
 pub(crate) mod refusal;
 mod row;
 pub(crate) mod unsettled;

@@ -34,7 +34,8 @@ use crate::error::Error;
 /// ```
 pub trait Publish {
     /// Writes a message to the outbox. It is sent once the local transaction, and the global one if
-    /// any, has committed. Publish after the change that the message announces.
+    /// any, has committed. With sqlx's own transactions on MySQL and MariaDB, publish after the change
+    /// that the message announces.
     ///
     /// # Errors
     /// [`Error::TooLarge`], or a database error. If the table
@@ -96,13 +97,17 @@ impl<DB: Concurrent + OwnTables> Publish for XaConnection<DB> {
         // The outbox row is invisible until the prepared transaction commits, so it need not name a
         // global transaction to wait for.
         let insert = outbox::insert::<DB>(NewRow::new(&message, None)?);
-        sqlx::raw_sql(sqlx::AssertSqlSafe(insert))
+        // This statement does not count as one that follows the earlier messages.
+        let earlier = std::mem::take(&mut self.published);
+        let written = sqlx::raw_sql(sqlx::AssertSqlSafe(insert))
             .execute(&mut *self)
-            .await
-            .map_err(|error| match Error::from_sqlx(&error) {
-                Some(Error::WriteOutsideTransaction { .. }) => error,
-                _ => outbox::explain::<DB>(error),
-            })?;
+            .await;
+        self.published = earlier;
+        let done = written.map_err(|error| match Error::from_sqlx(&error) {
+            Some(Error::WriteOutsideTransaction { .. }) => error,
+            _ => outbox::explain::<DB>(error),
+        })?;
+        self.published.note::<DB>(&done);
         self.at.written().notify_one();
         Ok(message.id)
     }
@@ -115,7 +120,8 @@ impl<DB: OwnTables> Publish for FencedTransaction<DB> {
             self.pool().clone(),
         );
         let written = DB::write_message(&pool, self.connection(), row).await;
-        written.map_err(outbox::explain::<DB>)?;
+        self.published
+            .note::<DB>(&written.map_err(outbox::explain::<DB>)?);
         pool.written().notify_one();
         Ok(message.id)
     }

@@ -119,15 +119,12 @@ async fn clients_log_in_as_themselves_over_tcp_tls_and_unix_sockets() -> Result<
     };
     assert!(plain.contains(expected), "{plain}");
 
-    // With MySQL's password cache empty, Connector/J needs TLS, also from a proxy without a certificate.
+    // With MySQL's password cache empty, Connector/J needs TLS, also from a proxy without a certificate. So do
+    // MariaDB's newer clients.
     let proxy = processes.proxy_to(&url, &[]).await?;
     root.run("FLUSH PRIVILEGES").await?;
     let preferred = mariadb(&format!("-h127.0.0.1 -P{} {app}", proxy.port), CIPHER)?;
-    assert_eq!(
-        preferred.contains("TLSv1.3"),
-        mariadb::is_mysql(),
-        "{preferred}"
-    );
+    assert!(preferred.contains("TLSv1.3"), "{preferred}");
     Ok(())
 }
 

@@ -93,3 +93,23 @@ async fn unmarked_and_discarded_writes_are_refused() -> Result<()> {
     }
     Ok(())
 }
+
+#[tokio::test]
+async fn reason_names_the_violated_constraint_but_no_value() -> Result<()> {
+    let f = Fixture::new(&[]).await?;
+    let table = "CREATE TABLE account (id int PRIMARY KEY, email varchar(20), UNIQUE KEY one_email (email))";
+    f.direct().await?.run(table).await?;
+    let xid = f.begin().await?;
+    let mut client = f.client_in(xid).await?;
+    let insert = "INSERT INTO account VALUES (1, 'secret'), (2, 'secret')";
+    client.ok(&["BEGIN", TAKE]).await?;
+    client.fails(insert, 1062).await?;
+    client.run("ROLLBACK").await?;
+    Verdict::RollsBack.check(&f, xid).await?;
+    let why = f.accede(&["tx", "why", &xid.to_string()]).await?;
+    assert!(
+        why.contains("one_email") && !why.contains("secret"),
+        "{why}"
+    );
+    Ok(())
+}

@@ -363,3 +363,35 @@ async fn restore_can_fill_undo_log_while_it_has_locked_it() -> Result<()> {
     ];
     f.client_in("local").await?.ok(&restore).await
 }
+
+#[tokio::test]
+async fn early_messages_come_after_those_that_commit_before_them() -> Result<()> {
+    let f = Fixture::new(&[]).await?;
+    let publish = "INSERT INTO accede_outbox (topic, ordering_key, body) VALUES";
+    for mark in ["local".to_owned(), f.begin().await?.to_string()] {
+        let (mut client, mut direct) = (f.client_with(0).await?, f.direct().await?);
+        client.set(&mark).await?;
+        for sql in [
+            "SET sql_safe_updates = 1",
+            "BEGIN",
+            &format!("{publish} ('{mark}', 'k', 'a'), ('{mark}', 'k', 'b')"),
+            "SAVEPOINT s",
+            &format!("{publish} ('{mark}', 'k', 'gone')"),
+            "ROLLBACK TO s",
+        ] {
+            client.run(sql).await?;
+        }
+        direct
+            .run(&format!("{publish} ('{mark}', 'k', 'other')"))
+            .await?;
+        client.run("INSERT INTO item () VALUES ()").await?;
+        let id = client.value("SELECT LAST_INSERT_ID()").await?;
+        client.run("COMMIT").await?;
+        assert_eq!(client.value("SELECT LAST_INSERT_ID()").await?, id);
+        let bodies = format!(
+            "SELECT GROUP_CONCAT(body ORDER BY id) FROM accede_outbox WHERE topic = '{mark}'"
+        );
+        assert_eq!(direct.value(&bodies).await?, "other,a,b");
+    }
+    Ok(())
+}
