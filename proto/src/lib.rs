@@ -10,6 +10,7 @@ pub mod header;
 pub mod message;
 mod proof;
 #[doc(hidden)]
+pub mod repair_sql;
 pub mod retryable;
 pub mod rows;
 #[doc(hidden)]

@@ -25,7 +25,13 @@ pub(crate) async fn run(
     accede_rm_agent::proxied::advise_proxy_users();
     check_scheme(&given.url)?;
     let (mysql, held) = (mysql_config(given)?, held_config(given)?);
-    let (agent, name) = agent_builder(&given.agent, &given.url, "proxy", coordinator, output)?;
+    // The port or the socket's file tells the proxies of one host apart.
+    let listen = given.listen.to_string();
+    let service = format!(
+        "proxy:{}",
+        listen.rsplit([':', '/']).next().unwrap_or_default()
+    );
+    let (agent, name) = agent_builder(&given.agent, &given.url, &service, coordinator, output)?;
     describe_process(name, given.mode, given.require_transaction, given.reads);
     let mut signals = Signals::new()?;
     // Each client connection needs two file descriptors.

@@ -23,7 +23,7 @@ use crate::{
     limits::PAGE_ROWS,
     pages::{Rights, minimum_age},
     parts::{self, user},
-    repair::{operator_name, record_fields, verb_of},
+    repair::{Record, operator_name, verb_of},
     submissions::{Outcome, submit},
     visit::{self, Visit},
 };
@@ -149,19 +149,19 @@ struct Confirmation {
 
 /// One form has both the filters and the confirmation, so that a filter which has not been counted is noticed.
 fn form(
-    address: &str,
+    visit: &Visit,
     filters: &Html,
     selected: &Html,
     (confirmation, viewer): (Option<Confirmation>, &Viewer),
 ) -> Html {
     html! {
-        section #selection { form method="post" action=(address) {
+        section #selection { form method="post" action=(visit.request.uri.path()) {
             .fields { (filters) button formmethod="get" formnovalidate { "Count" } }
             (selected)
             @if let Some(Confirmation { through, fingerprint, label }) = confirmation {
                 input type="hidden" name="through" value=(through);
                 input type="hidden" name="fingerprint" value=(fingerprint);
-                .fields { (record_fields(Rights::of(viewer))) button { "Confirm: " (label) } }
+                .fields { (Record::of(visit).fields(Rights::of(viewer))) button { "Confirm: " (label) } }
             }
         } }
     }
@@ -197,7 +197,8 @@ async fn confirmation_page(visit: &Visit, viewer: &Viewer) -> Answer<Page> {
             text::count(selection.branches.len() as u64, "branch")
         ),
     });
-    let body = html! { h1 #title { (TITLE) } (form(ADDRESS, &filters, &selected, (confirmation, viewer))) };
+    let body =
+        html! { h1 #title { (TITLE) } (form(visit, &filters, &selected, (confirmation, viewer))) };
     Ok(Page::without_updates(TITLE, body))
 }
 

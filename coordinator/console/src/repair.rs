@@ -2,7 +2,7 @@
 
 use accede_explain::{
     bulk::Calls as _,
-    why::{REPAIR_SQL_WARNING, repair_command, repairs},
+    why::{repair_command, repairs, scripts},
     words,
 };
 use accede_proto::{
@@ -14,7 +14,7 @@ use accede_proto::{
 };
 use axum::response::Response;
 use maud::{Html, html};
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 use tonic::Status;
 
 use crate::{
@@ -27,8 +27,38 @@ use crate::{
 /// The form value for dropping a message and notifying its sender.
 const COMPENSATE: &str = "compensate";
 
+/// The operator's name and reason. The link back from a refused form has them, so that they need not be typed again.
+#[derive(Default, Deserialize, Serialize)]
+#[serde(default)]
+pub(crate) struct Record {
+    by: String,
+    reason: String,
+}
+
+impl Record {
+    pub(crate) fn of(visit: &Visit) -> Self {
+        visit::form(visit.request.uri.query().unwrap_or_default()).unwrap_or_default()
+    }
+
+    pub(crate) fn fields(&self, rights: Rights) -> Html {
+        html! {
+            @if !rights.has_name {
+                label { "Your name (recorded)" input name="by" value=(self.by) required maxlength="40"; }
+            }
+            label.wide {
+                "Reason (recorded)" input name="reason" value=(self.reason) required maxlength="300" autocomplete="off";
+            }
+        }
+    }
+}
+
 /// Renders the repair section for a branch, or nothing if no repair applies.
-pub(crate) fn section(summary: &TransactionSummary, branch: &BranchDetail, rights: Rights) -> Html {
+pub(crate) fn section(
+    summary: &TransactionSummary,
+    branch: &BranchDetail,
+    rights: Rights,
+    record: &Record,
+) -> Html {
     let (offers, number) = (repairs(summary, branch), branch.branch);
     let problem = branch.problem.clone().unwrap_or_default();
     html! {
@@ -38,13 +68,13 @@ pub(crate) fn section(summary: &TransactionSummary, branch: &BranchDetail, right
             section id={ "repair-" (number) "-" (branch.attempt) } {
                 h2 { "Branch " (number) " on " (user(&branch.resource)) ": what you can do" }
                 (difference::rows(&problem.difference))
-                @if rights.may_operate { (form(summary.xid, branch, &offers, rights)) }
+                @if rights.may_operate { (form(summary.xid, branch, &offers, &record.fields(rights))) }
                 @else { p.soft { "Repairs require the operate role." } }
-                @if !problem.repair_statement.is_empty() {
+                @for script in scripts(&problem.repair_statement) {
                     details {
-                        summary { "SQL that would undo the branch" }
-                        pre { (user(&problem.repair_statement)) }
-                        p { (REPAIR_SQL_WARNING) }
+                        summary { (script.title) }
+                        pre { (user(&script.sql)) }
+                        p { (script.advice) }
                     }
                 }
                 details {
@@ -56,7 +86,7 @@ pub(crate) fn section(summary: &TransactionSummary, branch: &BranchDetail, right
     }
 }
 
-fn form(xid: u64, branch: &BranchDetail, offers: &[(RepairVerb, String)], rights: Rights) -> Html {
+fn form(xid: u64, branch: &BranchDetail, offers: &[(RepairVerb, String)], record: &Html) -> Html {
     let choice = |value: &str, title: &str, effect: &str| {
         html! {
             label.choice { input type="radio" name="verb" value=(value) required; span { b { (title) } " " (user(effect)) } }
@@ -81,18 +111,10 @@ fn form(xid: u64, branch: &BranchDetail, offers: &[(RepairVerb, String)], rights
                 }
             }
             .fields {
-                (record_fields(rights))
+                (record)
                 button { "Repair branch " (branch.branch) }
             }
         }
-    }
-}
-
-/// Renders the form fields for the operator's name and the reason.
-pub(crate) fn record_fields(rights: Rights) -> Html {
-    html! {
-        @if !rights.has_name { label { "Your name (recorded)" input name="by" required maxlength="40"; } }
-        label.wide { "Reason (recorded)" input name="reason" required maxlength="300" autocomplete="off"; }
     }
 }
 
@@ -133,10 +155,17 @@ pub(crate) fn page_of(body: &str) -> String {
     xid.map_or("/console/tx".to_owned(), |xid| format!("/console/tx/{xid}"))
 }
 
+/// The same page, with the form as the operator has filled it in.
+pub(crate) fn way_back(body: &str) -> String {
+    let record: Record = visit::form(body).unwrap_or_default();
+    let query = serde_urlencoded::to_string(record).unwrap_or_default();
+    format!("{}?{query}", page_of(body))
+}
+
 pub(crate) async fn repair(visit: Visit, body: String) -> Response {
     submit(
         &visit,
-        (&body, &page_of(&body)),
+        (&body, &way_back(&body)),
         execute(visit.clone(), body.clone()),
     )
     .await

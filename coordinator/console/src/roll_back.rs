@@ -12,14 +12,14 @@ use tonic::Status;
 
 use crate::{
     pages::Rights,
-    repair::{operator_name, page_of, record_fields},
+    repair::{Record, operator_name, page_of, way_back},
     submissions::{Outcome, submit},
     visit::{self, Visit},
 };
 
 pub(crate) const ADDRESS: &str = "/console/rollback";
 
-pub(crate) fn section(xid: u64, rights: Rights) -> Html {
+pub(crate) fn section(xid: u64, rights: Rights, record: &Record) -> Html {
     let xid = words::xid(xid);
     html! {
         section #rollback {
@@ -31,7 +31,7 @@ pub(crate) fn section(xid: u64, rights: Rights) -> Html {
             @if rights.may_operate {
                 form method="post" action=(ADDRESS) {
                     input type="hidden" name="xid" value=(xid);
-                    .fields { (record_fields(rights)) button { "Roll back" } }
+                    .fields { (record.fields(rights)) button { "Roll back" } }
                 }
             }
         }
@@ -49,7 +49,7 @@ struct RollBackForm {
 pub(crate) async fn roll_back(visit: Visit, body: String) -> Response {
     submit(
         &visit,
-        (&body, &page_of(&body)),
+        (&body, &way_back(&body)),
         execute(visit.clone(), body.clone()),
     )
     .await

@@ -97,7 +97,8 @@ async fn confirmation_page(visit: &Visit, viewer: &Viewer) -> Answer<Page> {
         fingerprint: fingerprint((verb, selection.identity())),
         label: format!("{verb} {}", text::count(branches.len() as u64, "message")),
     });
-    let body = html! { h1 #title { (TITLE) } (form(ADDRESS, &filters, &selected, (confirmation, viewer))) };
+    let body =
+        html! { h1 #title { (TITLE) } (form(visit, &filters, &selected, (confirmation, viewer))) };
     Ok(Page::without_updates(TITLE, body))
 }
 

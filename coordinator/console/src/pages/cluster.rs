@@ -2,7 +2,7 @@
 
 use accede_explain::{instances::Instances, members::Majority};
 use accede_proto::v1::Empty;
-use maud::html;
+use maud::{Html, html};
 
 use super::PageResult;
 use crate::{
@@ -41,12 +41,34 @@ pub(super) async fn page(visit: &Visit) -> PageResult {
             ("Member", majority.verdict(), is_alarming)
         }
     };
+    let node = if all.members.is_empty() {
+        Some(single_node(visit).await?)
+    } else {
+        None
+    };
     let body = html! {
         h1 #title { "Cluster" }
         section #members.alarm[is_alarming] {
             @if !all.members.is_empty() { h2 { (verdict) } }
+            @if let Some(node) = node { (node) }
             (table([kind, "Role", "Client address", "Version", "#Applied", "#Behind"], rows, alone))
         }
     };
     Ok(Page::live("Cluster", body))
+}
+
+async fn single_node(visit: &Visit) -> Result<Html, tonic::Status> {
+    let (viewer, status) = tokio::try_join!(visit.viewer(), visit.status())?;
+    let row = [
+        user(&viewer.coordinator),
+        html! { (if status.leader { "serving" } else { "starting" }) },
+        user(&status.address),
+        user(&status.version),
+        duration(status.uptime_ms),
+    ];
+    Ok(table(
+        ["Name", "State", "Address", "Version", "#Uptime"],
+        [row],
+        "",
+    ))
 }

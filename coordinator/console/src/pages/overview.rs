@@ -64,13 +64,24 @@ pub(super) async fn page(visit: &Visit) -> PageResult {
         let [.., writes] = &mut charts;
         writes.title = "Store latency";
     }
+    let unserved = status.resources.iter().filter(|it| it.attached_agents == 0);
+    let unserved_orders: u64 = unserved.map(|it| u64::from(it.waiting_orders)).sum();
+    let is_calm = overview.alarms.is_empty()
+        && status.warnings.is_empty()
+        && status.waiting_requests + unserved_orders == 0;
     let body = html! {
         h1 #title { "Overview" }
         @if !stuck.transactions.is_empty() { (stuck_section(&stuck.transactions, &status)) }
-        @else if overview.alarms.is_empty() && status.waiting_requests == 0 { p #calm.st.committed { "Nothing needs attention." } }
+        @else if is_calm { p #calm.st.committed { "Nothing needs attention." } }
         @for one in &overview.alarms { (alarm(one)) }
+        @if !status.warnings.is_empty() {
+            section #warnings.alarm.warning { @for warning in &status.warnings { p { (parts::sentence(warning)) } } }
+        }
         @if status.waiting_requests > 0 {
             p #blocked { a href="/console/locks" { (text::count(status.waiting_requests, "waiting request")) } }
+        }
+        @if unserved_orders > 0 {
+            p #unserved { a href="/console/tx?waits-for=agent" { (text::count(unserved_orders, "order")) " for which no agent is attached" } }
         }
         @for chart in &charts { (chart.draw(&overview.history)) }
         section #open.most {
@@ -94,7 +105,7 @@ pub(super) async fn page(visit: &Visit) -> PageResult {
     Ok(Page::live("Overview", body))
 }
 
-fn count(all: &CoordinatorStatus, status: Status) -> u64 {
+pub(super) fn count(all: &CoordinatorStatus, status: Status) -> u64 {
     all.transactions
         .get(&words::status_word(status).replace('-', "_"))
         .copied()

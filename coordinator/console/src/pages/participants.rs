@@ -49,9 +49,10 @@ fn protection(list: &ProcessList) -> Html {
     let processes = list.processes.iter();
     let rows = processes.clone().map(|group| {
         let [name, kind, version, _, opted_out, unmarked, hosts, seen] = safety::row(group);
+        let has_hosts = !group.hosts.is_empty();
         [
-            html! { (user(&name)) div.soft { (user(&kind)) ", " (user(&hosts)) } },
-            html! { (user(&version)) div.soft { (user(&group.mode)) } },
+            html! { (user(&name)) div.soft { (user(&kind)) @if has_hosts { " on " (user(&hosts)) } } },
+            html! { (user(&version)) @if !group.mode.is_empty() { div.soft { "mode " code { (user(&group.mode)) } } } },
             html! { @if group.safety == 0 { span.st.stuck { (user(&opted_out)) } } @else { (user(&opted_out)) } },
             html! { (unmarked) },
             html! { (seen) },

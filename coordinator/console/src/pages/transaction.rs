@@ -28,6 +28,7 @@ pub(super) async fn page(visit: &Visit, xid: &str, rights: Rights) -> PageResult
     }
     let summary = detail.summary.clone().unwrap_or_default();
     let has_ended = matches!(summary.status(), Status::Committed | Status::RolledBack);
+    let record = repair::Record::of(visit);
     let body = html! {
         h1 #title { (user(&summary.name)) " " span.xid.soft { (xid) } }
         (facts(&timeline, &summary, &detail))
@@ -37,8 +38,8 @@ pub(super) async fn page(visit: &Visit, xid: &str, rights: Rights) -> PageResult
         }
         @if !timeline.steps.is_empty() { (saga::section(&timeline.steps, &summary, &detail.branches)) }
         (lanes::section(&timeline, &summary, &detail))
-        @for branch in &detail.branches { (repair::section(&summary, branch, rights)) }
-        @if summary.status() == Status::Active { (roll_back::section(summary.xid, rights)) }
+        @for branch in &detail.branches { (repair::section(&summary, branch, rights, &record)) }
+        @if summary.status() == Status::Active { (roll_back::section(summary.xid, rights, &record)) }
     };
     let title = format!(
         "{}, {}",

@@ -8,12 +8,12 @@ use accede_proto::{
 use maud::{Html, html};
 use serde::{Deserialize, Serialize};
 
-use super::{PageResult, Rights, transaction};
+use super::{PageResult, Rights, overview, transaction};
 use crate::{
     bulk_repair,
     frame::Page,
     limits::PAGE_ROWS,
-    parts::{self, situation},
+    parts::{self, number, situation},
     visit::{Visit, form},
 };
 
@@ -65,9 +65,37 @@ struct Filters {
     older_than: String,
     order: String,
     after: String,
+    /// For each earlier page, its `after` and its number of rows, as in `.50~0c1f40a2e0000100.50~`.
+    trail: String,
 }
 
 impl Filters {
+    fn link(&self, after: &str, trail: &str) -> String {
+        let page = Self {
+            after: after.to_owned(),
+            trail: trail.to_owned(),
+            ..self.clone()
+        };
+        format!(
+            "/console/tx?{}",
+            serde_urlencoded::to_string(page).unwrap_or_default()
+        )
+    }
+
+    /// The `after` and the number of rows of each earlier page.
+    fn earlier_pages(&self) -> impl Iterator<Item = (&str, u32)> {
+        self.trail.split_terminator('~').filter_map(|page| {
+            let (after, rows) = page.split_once('.')?;
+            Some((after, rows.parse().ok()?))
+        })
+    }
+
+    fn previous_page(&self) -> Option<String> {
+        let (after, rows) = self.earlier_pages().last()?;
+        let trail = self.trail.strip_suffix(&format!("{after}.{rows}~"))?;
+        Some(self.link(after, trail))
+    }
+
     fn search(&self) -> Result<Search, String> {
         Ok(Search {
             statuses: chosen("status", &self.status, &statuses())?,
@@ -129,6 +157,23 @@ fn select<T>(name: &str, given: &str, choices: &Choices<T>) -> Html {
     }
 }
 
+/// The number of all matches, if the coordinator knows that without searching on.
+async fn total(visit: &Visit, search: &Search) -> Result<Option<u64>, tonic::Status> {
+    let is_by_status = search.name.is_empty()
+        && search.resource.is_empty()
+        && search.older_than_ms == 0
+        && search.waits_for() == WaitsFor::Unspecified;
+    if !is_by_status {
+        return Ok(None);
+    }
+    let all = visit.status().await?;
+    Ok(Some(if search.statuses.is_empty() {
+        all.transactions.values().sum()
+    } else {
+        search.statuses().map(|it| overview::count(&all, it)).sum()
+    }))
+}
+
 pub(super) async fn page(visit: &Visit, rights: Rights) -> PageResult {
     let filters: Filters = form(visit.request.uri.query().unwrap_or_default())?;
     // Accept an XID in the form in which it is copied from a log line.
@@ -141,18 +186,23 @@ pub(super) async fn page(visit: &Visit, rights: Rights) -> PageResult {
         return transaction::page(visit, pasted, rights).await;
     }
     // The form stays on the page, so that a mistake in it can be corrected.
-    let (found, mistake) = match filters.search() {
-        Ok(search) => (visit.search(search).await?, None),
+    let search = filters.search();
+    let (found, mistake) = match &search {
+        Ok(search) => (visit.search(search.clone()).await?, None),
         Err(mistake) => (Matches::default(), Some(mistake)),
     };
     let ended_early = found.next != 0 && found.transactions.len() < PAGE_ROWS as usize;
-    let next = Filters {
-        after: words::xid(found.next),
-        ..filters.clone()
-    };
-    let first = Filters {
-        after: String::new(),
-        ..filters.clone()
+    let rows = found.transactions.len();
+    let trail = format!("{}{}.{rows}~", filters.trail, filters.after);
+    let skipped: u64 = filters
+        .earlier_pages()
+        .map(|(_, rows)| u64::from(rows))
+        .sum();
+    let last = skipped + rows as u64;
+    let total = match (found.next, &search) {
+        (0, _) => Some(last),
+        (_, Ok(search)) => total(visit, search).await?,
+        (_, Err(_)) => None,
     };
     let if_empty = if ended_early {
         "No transaction matches so far."
@@ -177,12 +227,14 @@ pub(super) async fn page(visit: &Visit, rights: Rights) -> PageResult {
             @if lists_stuck && rights.may_operate { p { (bulk_repair::link([("name", &filters.name), ("resource", &filters.resource), ("older-than", &filters.older_than)])) } }
             @if let Some(mistake) = &mistake { p.why role="alert" { (parts::sentence(mistake)) } }
             @else { (situation::table(&found.transactions, if_empty)) }
-            @if !filters.after.is_empty() { p {
-                a href={ "/console/tx?" (serde_urlencoded::to_string(first).unwrap_or_default()) } { "First page" }
+            @if rows > 0 { p.soft {
+                (number(skipped + 1)) "–" (number(last)) @if let Some(total) = total { " of " (number(total.max(last))) }
+                ". Ended transactions leave the list after the coordinator's retention."
             } }
+            @if let Some(previous) = filters.previous_page() { p { a rel="prev" href=(previous) { "Previous page" } } }
             @if found.next != 0 { p {
                 @if ended_early { "There are too many transactions for a single search. " }
-                a rel="next" href={ "/console/tx?" (serde_urlencoded::to_string(next).unwrap_or_default()) } {
+                a rel="next" href=(filters.link(&words::xid(found.next), &trail)) {
                     (if ended_early { "Continue searching" } else { "Next page" })
                 }
             } }

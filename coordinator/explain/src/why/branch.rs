@@ -2,7 +2,7 @@
 
 use accede_proto::v1::{BranchDetail, Decision, Mode, PhaseTwoProblem, TransactionSummary};
 
-use super::{REPAIR_SQL_WARNING, Why, repair_command, repairs};
+use super::{Why, repair_command, repairs, scripts};
 use crate::{escape, text, words};
 
 /// Returns whether the branch has yet to complete phase two.
@@ -264,10 +264,9 @@ impl Why {
             self.quote(introduction, &problem.difference);
         }
         let statement = &problem.repair_statement;
-        if !statement.is_empty() {
-            let introduction = "This SQL would restore them to their state before the branch:";
-            self.quote(introduction, statement);
-            self.add_sentence(REPAIR_SQL_WARNING);
+        for script in scripts(statement) {
+            self.quote(&format!("{}:", script.title), &script.sql);
+            self.add_sentence(script.advice);
         }
         if escape::lines(statement) != statement.as_str() {
             self.add_sentence(

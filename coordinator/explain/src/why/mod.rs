@@ -13,7 +13,7 @@ use accede_proto::v1::{
 };
 use serde::Serialize;
 
-pub use self::repair::{REPAIR_SQL_WARNING, repair_command, repairs};
+pub use self::repair::{Script, repair_command, repairs, scripts};
 use crate::{escape, text, words};
 
 /// Fifty years. A DTM transaction without a timeout reports more remaining time than this.

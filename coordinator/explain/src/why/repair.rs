@@ -1,14 +1,51 @@
 //! Determines which repairs apply to a branch, and describes their effects.
 
-use accede_proto::v1::{BranchDetail, Decision, Mode, RepairVerb, TransactionSummary};
+use accede_proto::{
+    repair_sql,
+    v1::{BranchDetail, Decision, Mode, RepairVerb, TransactionSummary},
+};
 
 use super::branch::{is_called_by_url, is_seata_branch};
 use crate::words;
 
-/// What an operator must know before running a stuck branch's repair SQL.
-pub const REPAIR_SQL_WARNING: &str = "The other writer's changes that are shown above would be \
-    lost. Run the SQL in one transaction. If a statement fails or finds no row, the row has changed \
-    again: roll back, and retry the branch to get new SQL.";
+/// SQL with which an operator can undo a stuck branch by hand.
+#[derive(Debug)]
+pub struct Script {
+    /// What it does.
+    pub title: &'static str,
+    /// The statements.
+    pub sql: String,
+    /// What the operator must know before running it.
+    pub advice: String,
+}
+
+/// Returns the scripts in a branch's `repair_statement`.
+pub fn scripts(statement: &str) -> Vec<Script> {
+    let script = |title, sql, effect| Script {
+        title,
+        sql,
+        advice: format!(
+            "{effect} Run the SQL in one transaction, and then repair with accept. If a statement fails or \
+             finds no row, the row has changed again: roll back, and retry the branch to get new SQL."
+        ),
+    };
+    let (merging, restoring) = repair_sql::split(statement);
+    let merging = merging.map(|sql| {
+        script(
+            "SQL that undoes the branch and keeps the other writer's changes",
+            sql,
+            "It takes a number that both have changed for an amount, so correct it if that is an id or a code.",
+        )
+    });
+    let restoring = (!restoring.is_empty()).then(|| {
+        script(
+            "SQL that restores the rows to their state before the branch",
+            restoring.to_owned(),
+            "The other writer's changes that are shown above would be lost.",
+        )
+    });
+    merging.into_iter().chain(restoring).collect()
+}
 
 /// Returns the repairs that an operator can apply to a branch, each with a description of its
 /// effect.

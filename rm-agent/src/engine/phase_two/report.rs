@@ -3,6 +3,8 @@
 
 use std::fmt::Write as _;
 
+use accede_proto::repair_sql;
+
 use crate::{
     at::codec::{UndoColumn, UndoTable},
     engine::phase_two::finish::PhaseTwoError,
@@ -38,16 +40,115 @@ pub(crate) struct ReportValue {
     pub(crate) literal: String,
     /// The SQL condition that the column has exactly this value, whatever its collation.
     pub(crate) condition: String,
+    pub(crate) is_number: bool,
 }
 
 /// All values of a row.
 pub(crate) type Row = Vec<ReportValue>;
+
+/// Each of these statements takes effect only while the values that it overwrites are as they are `now`.
+impl Table<'_> {
+    fn column(&self, position: usize) -> String {
+        (self.quote)(&self.undo.columns[position].name)
+    }
+
+    fn written(&self) -> impl Iterator<Item = usize> {
+        let columns = &self.undo.columns;
+        (0..columns.len()).filter(|&position| !columns[position].generated)
+    }
+
+    fn condition(&self, now: &Row, overwritten: impl Iterator<Item = usize>) -> String {
+        let key = &self.undo.key;
+        let is =
+            |&position: &usize| format!("{} = {}", self.column(position), now[position].literal);
+        let rest = overwritten.filter(|position| !key.contains(position));
+        let rest = rest.map(|position| now[position].condition.clone());
+        Vec::from_iter(key.iter().map(is).chain(rest)).join(" AND ")
+    }
+
+    /// Assigns the columns for which `value` returns an expression.
+    fn update(&self, now: &Row, value: impl Fn(usize) -> Option<String>) -> String {
+        let values = self.written().filter_map(|it| Some((it, value(it)?)));
+        let (changed, values): (Vec<usize>, Vec<String>) = values.unzip();
+        if changed.is_empty() {
+            return String::new();
+        }
+        let assign = |(&position, value)| format!("{} = {value}", self.column(position));
+        let mut assignments = Vec::from_iter(changed.iter().zip(values).map(assign));
+        for own in &self.set_on_update {
+            if changed
+                .iter()
+                .all(|&it| *self.undo.columns[it].name != **own)
+            {
+                assignments.push(format!("{0} = {0}", (self.quote)(own)));
+            }
+        }
+        format!(
+            "UPDATE{} {} SET {} WHERE {};\n",
+            self.or_abort,
+            self.name,
+            assignments.join(", "),
+            self.condition(now, changed.into_iter())
+        )
+    }
+
+    fn restore(&self, before: Option<&Row>, now: Option<&Row>) -> Option<String> {
+        Some(match (before, now) {
+            (None, None) => String::new(),
+            (None, Some(_)) if self.has_more => return None,
+            (None, Some(now)) => {
+                let condition = self.condition(now, self.written());
+                format!("DELETE FROM {} WHERE {condition};\n", self.name)
+            }
+            (Some(before), None) => {
+                let (names, values): (Vec<String>, Vec<&str>) = (self.written())
+                    .map(|position| (self.column(position), &*before[position].literal))
+                    .unzip();
+                format!(
+                    "INSERT{} INTO {} ({}){} VALUES ({});\n",
+                    self.or_abort,
+                    self.name,
+                    names.join(", "),
+                    self.overriding,
+                    values.join(", ")
+                )
+            }
+            (Some(before), Some(now)) => self.update(now, |position| {
+                let value = &before[position].literal;
+                (*value != now[position].literal).then(|| value.clone())
+            }),
+        })
+    }
+
+    /// Takes back an UPDATE of a row that another writer has updated too. If both have changed a column, a number
+    /// keeps that writer's difference, and anything else its value.
+    fn merge(&self, rows: [Option<&Row>; 3]) -> Option<String> {
+        let [Some(before), Some(after), Some(now)] = rows else {
+            return None;
+        };
+        Some(self.update(now, |position| {
+            let values = [before, after, now].map(|row| &row[position]);
+            let [before, after, now] = values.map(|value| &value.literal);
+            if before == after {
+                None
+            } else if after == now {
+                Some(before.clone())
+            } else {
+                let is_number = values.iter().all(|value| value.is_number);
+                is_number.then(|| format!("{} + {before} - {after}", self.column(position)))
+            }
+        }))
+    }
+}
 
 /// The description of a dirty write for the operator, which is limited in size.
 #[derive(Default)]
 pub(crate) struct Report {
     difference: String,
     repair: String,
+    /// Like `repair`, but it keeps the other writer's changes.
+    merge: String,
+    cannot_merge: bool,
 }
 
 impl Report {
@@ -87,82 +188,37 @@ impl Report {
         for note in notes {
             let _ = writeln!(out, "  {note}");
         }
-        out.len() <= limits::MAX_REPORT_BYTES
+        let fits = out.len() <= limits::MAX_REPORT_BYTES;
+        // Nobody could review a merge of rows that are not shown.
+        self.cannot_merge |= !fits;
+        fits
     }
 
-    /// Adds the statement that restores a row's before image. It takes effect only while the values
-    /// that it overwrites are as they are `now`. Returns false if there is no such statement, or it
-    /// does not fit.
+    /// Adds the statements that restore a row to `target`. If another writer has changed the row, `images` has its
+    /// before and after images. Returns false if there is no such statement, or it does not fit.
     pub(crate) fn repair(
         &mut self,
         table: &Table<'_>,
-        before: Option<&Row>,
-        now: Option<&Row>,
+        [target, now]: [Option<&Row>; 2],
+        images: Option<[Option<Row>; 2]>,
     ) -> bool {
-        let out = &mut self.repair;
-        let columns = &table.undo.columns;
-        let name = |position: usize| (table.quote)(&columns[position].name);
-        let is =
-            |row: &Row, position: usize| format!("{} = {}", name(position), row[position].literal);
-        let condition = |row: &Row, overwritten: &[usize]| {
-            let key = &table.undo.key;
-            let rest = overwritten
-                .iter()
-                .filter(|position| !key.contains(position));
-            let terms = key.iter().map(|&position| is(row, position));
-            let terms = terms.chain(rest.map(|&position| row[position].condition.clone()));
-            terms.collect::<Vec<_>>().join(" AND ")
+        let Some(restore) = table.restore(target, now) else {
+            return false;
         };
-        let written = (0..columns.len()).filter(|&position| !columns[position].generated);
-        let _ = match (before, now) {
-            (None, None) => Ok(()),
-            (None, Some(_)) if table.has_more => return false,
-            (None, Some(now)) => {
-                let condition = condition(now, &written.collect::<Vec<_>>());
-                writeln!(out, "DELETE FROM {} WHERE {condition};", table.name)
-            }
-            (Some(before), None) => {
-                let (names, values): (Vec<String>, Vec<&str>) = written
-                    .map(|position| (name(position), &*before[position].literal))
-                    .unzip();
-                writeln!(
-                    out,
-                    "INSERT{} INTO {} ({}){} VALUES ({});",
-                    table.or_abort,
-                    table.name,
-                    names.join(", "),
-                    table.overriding,
-                    values.join(", ")
-                )
-            }
-            (Some(before), Some(now)) => {
-                let changed = written.filter(|&p| before[p].literal != now[p].literal);
-                let changed: Vec<usize> = changed.collect();
-                if changed.is_empty() {
-                    return true;
-                }
-                let mut assignments: Vec<String> = changed.iter().map(|&p| is(before, p)).collect();
-                for own in &table.set_on_update {
-                    if changed.iter().all(|&p| *columns[p].name != **own) {
-                        assignments.push(format!("{0} = {0}", (table.quote)(own)));
-                    }
-                }
-                writeln!(
-                    out,
-                    "UPDATE{} {} SET {} WHERE {};",
-                    table.or_abort,
-                    table.name,
-                    assignments.join(", "),
-                    condition(now, &changed)
-                )
-            }
+        let merge = match images {
+            Some([before, after]) => table.merge([before.as_ref(), after.as_ref(), now]),
+            None => Some(restore.clone()),
         };
-        out.len() <= limits::MAX_REPORT_BYTES
+        self.cannot_merge |= merge.is_none();
+        self.merge.extend(merge);
+        self.repair += &restore;
+        self.repair.len() <= limits::MAX_REPORT_BYTES
     }
 
     /// Discards the repair statements, because a partial repair would be worse than none.
     pub(crate) fn drop_repair(&mut self) {
         self.repair.clear();
+        self.cannot_merge = true;
     }
 
     /// Ends the report early because a row could not be read.
@@ -178,6 +234,11 @@ impl Report {
             .difference
             .floor_char_boundary(limits::MAX_REPORT_BYTES);
         self.difference.truncate(end);
+        let both = repair_sql::join(&self.merge, &self.repair);
+        let is_useful = !self.cannot_merge && !self.merge.is_empty() && self.merge != self.repair;
+        if is_useful && both.len() <= limits::MAX_REPORT_BYTES {
+            self.repair = both;
+        }
         PhaseTwoError::Stuck {
             reason: format!(
                 "a writer that takes no row locks has changed {mismatches} of the branch's rows \

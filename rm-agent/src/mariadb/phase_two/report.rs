@@ -50,14 +50,20 @@ pub(super) fn stuck(
             break;
         }
     }
-    let mut in_order: Vec<&Step> = steps.iter().collect();
-    in_order.sort_by_key(|step| std::cmp::Reverse(step.row.order));
-    for step in in_order {
+    let mut in_order = Vec::from_iter(steps.iter().enumerate());
+    in_order.sort_by_key(|(_, step)| std::cmp::Reverse(step.row.order));
+    for (position, step) in in_order {
         let table = &tables[step.table];
+        let images = (mismatches.contains(&position))
+            .then(|| [&step.row.before, &step.row.after].map(|it| read(table, it.as_ref())));
         let before = read(table, step.target.as_ref());
         let now = read(table, step.current.as_ref().map(|found| &found.image));
         if table.is_lost(step)
-            || !report.repair(&report_table(table), before.as_ref(), now.as_ref())
+            || !report.repair(
+                &report_table(table),
+                [before.as_ref(), now.as_ref()],
+                images,
+            )
         {
             report.drop_repair();
             break;
@@ -73,6 +79,7 @@ fn read(table: &CurrentTable, image: Option<&RowImage>) -> Option<Row> {
         shown: shown(value),
         literal: literal(column.type_oid, value),
         condition: condition(column, value),
+        is_number: value.is_some() && is_number(column.type_oid),
     });
     Some(reported.collect())
 }
@@ -102,15 +109,19 @@ fn shown(value: &Value) -> String {
     }
 }
 
+fn is_number(type_oid: u32) -> bool {
+    matches!(
+        Class::from_number(type_oid),
+        Some(Class::Signed | Class::Unsigned | Class::Number | Class::Decimal | Class::Float)
+    )
+}
+
 fn literal(type_oid: u32, value: &Value) -> String {
     let Some(bytes) = value else {
         return "NULL".to_owned();
     };
     match (Class::from_number(type_oid), std::str::from_utf8(bytes)) {
-        (
-            Some(Class::Signed | Class::Unsigned | Class::Number | Class::Decimal | Class::Float),
-            Ok(text),
-        ) => text.to_owned(),
+        (_, Ok(text)) if is_number(type_oid) => text.to_owned(),
         (Some(Class::Temporal | Class::Literal), Ok(text)) => format!("'{text}'"),
         _ => format!("X'{}'", hex::encode(bytes)),
     }

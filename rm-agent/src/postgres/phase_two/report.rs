@@ -1,6 +1,8 @@
 //! Reports dirty writes to the operator: how the rows differ from their after images, and how to
 //! repair them.
 
+use std::collections::HashMap;
+
 use sqlx::{PgConnection, Row as _};
 
 use super::{PhaseTwoError, rows::Step, table::CurrentTable};
@@ -9,6 +11,9 @@ use crate::{
     engine::phase_two::report::{LOST, Report, ReportValue, Row, Table},
     postgres::values::Bound,
 };
+
+/// The OIDs of `bigint`, `smallint`, `integer`, `real`, `double precision` and `numeric`.
+const NUMBER_TYPES: [u32; 6] = [20, 21, 23, 700, 701, 1700];
 
 /// A row that differs from its after image.
 pub(super) struct Mismatch {
@@ -56,6 +61,7 @@ async fn fill(
     steps: &[Step],
     mismatches: &[Mismatch],
 ) -> Result<(), PhaseTwoError> {
+    let mut images = HashMap::new();
     for mismatch in mismatches {
         let step = &steps[mismatch.step];
         let table = &tables[step.table];
@@ -79,16 +85,16 @@ async fn fill(
         if !report.describe(&report_table(table), rows, &notes) {
             break;
         }
+        images.insert(mismatch.step, [before, after]);
     }
-    let mut in_order: Vec<&Step> = steps.iter().collect();
-    in_order.sort_by_key(|step| std::cmp::Reverse(step.row.order));
-    for step in in_order {
+    let mut in_order = Vec::from_iter(steps.iter().enumerate());
+    in_order.sort_by_key(|(_, step)| std::cmp::Reverse(step.row.order));
+    for (position, step) in in_order {
         let table = &tables[step.table];
         let before = read(connection, table, step.target.as_ref()).await?;
         let now = read(connection, table, step.current.as_ref()).await?;
-        if table.is_lost(step)
-            || !report.repair(&report_table(table), before.as_ref(), now.as_ref())
-        {
+        let (rows, images) = ([before.as_ref(), now.as_ref()], images.remove(&position));
+        if table.is_lost(step) || !report.repair(&report_table(table), rows, images) {
             report.drop_repair();
             break;
         }
@@ -122,16 +128,18 @@ async fn read(
             };
             // Some types have no equality. The operator's session converts both sides to text, so
             // its time zone and other settings do not matter.
-            let column = quote(&column.name);
+            let name = quote(&column.name);
             let condition = match &text {
-                None => format!("{column}::text IS NULL"),
-                Some(_) => format!("{column}::text = {literal}::text COLLATE \"C\""),
+                None => format!("{name}::text IS NULL"),
+                Some(_) => format!("{name}::text = {literal}::text COLLATE \"C\""),
             };
+            let is_number = text.is_some() && NUMBER_TYPES.contains(&column.type_oid);
             let shown = text.unwrap_or_else(|| "NULL".to_owned());
             ReportValue {
                 shown,
                 literal,
                 condition,
+                is_number,
             }
         });
     Ok(Some(reported.collect()))

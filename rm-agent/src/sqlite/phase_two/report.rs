@@ -49,12 +49,18 @@ pub(super) fn stuck(
             break;
         }
     }
-    let mut in_order: Vec<&Step> = steps.iter().collect();
-    in_order.sort_by_key(|step| std::cmp::Reverse(step.row.order));
-    for step in in_order {
+    let mut in_order = Vec::from_iter(steps.iter().enumerate());
+    in_order.sort_by_key(|(_, step)| std::cmp::Reverse(step.row.order));
+    for (position, step) in in_order {
         let table = &tables[step.table];
+        let images = (mismatches.contains(&position))
+            .then(|| [&step.row.before, &step.row.after].map(|it| read(table, it.as_ref())));
         let [before, now] = [&step.target, &step.current].map(|image| read(table, image.as_ref()));
-        if !report.repair(&report_table(table), before.as_ref(), now.as_ref()) {
+        if !report.repair(
+            &report_table(table),
+            [before.as_ref(), now.as_ref()],
+            images,
+        ) {
             report.drop_repair();
             break;
         }
@@ -69,6 +75,10 @@ fn read(table: &CurrentTable, image: Option<&RowImage>) -> Option<Row> {
         ReportValue {
             shown: literal.clone(),
             condition: format!("{} IS {literal} COLLATE BINARY", quote(&column.name)),
+            is_number: matches!(
+                Datum::decode(value),
+                Some(Datum::Integer(_) | Datum::Real(_))
+            ),
             literal,
         }
     });

@@ -104,6 +104,7 @@ async fn console_permissions_follow_the_users_role() -> Result<()> {
     answers(repair(&ann, "x"), 303, "").await?;
     answers(repair(&ann, "x"), 303, "").await?;
     answers(repair(&ann, "y"), 409, "Nothing was changed").await?;
+    answers(repair(&ann, "y"), 409, "?by=eve&amp;reason=y").await?;
     answers(look(&bob), 200, "ann ran <code>skip</code>").await?;
 
     answers(

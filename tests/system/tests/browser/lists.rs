@@ -22,6 +22,7 @@ async fn paging_lists_each_matching_transaction_once() -> Result<()> {
         );
         while let Some(path) = next {
             let page = shop.shows(&path, "").await?;
+            ensure!(page.contains("Previous page") != found.is_empty());
             found.extend(listed(&page));
             let link = page
                 .split("rel=\"next\" href=\"")
@@ -41,6 +42,8 @@ async fn paging_lists_each_matching_transaction_once() -> Result<()> {
             "/tx/?status=rolled_back&older-than=&utm_source=pager",
             "the application requested it",
         ),
+        ("/tx", " of 240."),
+        ("/cluster", "serving"),
         ("/tx?older-than=5+min", "No transaction matches"),
         ("/tx?older-than=5", "such as 500ms"),
         ("/tx?older-than=5", "name=\"older-than\" value=\"5\""),

@@ -7,7 +7,7 @@ use accede_proto::{
 use anyhow::{Result, ensure};
 use serde_json::json;
 
-use crate::{browser::Browser, shop::Shop, until};
+use crate::{browser::Browser, proxy::Proxy, shop::Shop, until};
 
 /// Navigates from the console's alert about a stuck transaction to the repair form, and selects the
 /// form's second choice, `apply`.
@@ -103,6 +103,51 @@ async fn double_click_shows_the_repair_that_it_has_made() -> Result<()> {
     is_undone(&shop, xid).await?;
     browser.press("\r").await?;
     browser.sees("ann ran apply on branch 2: twice").await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn bulk_repair_covers_the_filtered_list_once() -> Result<()> {
+    let (shop, mut browser) = tokio::try_join!(Shop::open(&[]), Browser::start())?;
+    let (xid, mut proxy) = (shop.stuck("refund").await?, Proxy::start(&shop, &[]).await?);
+    proxy.fail_an_undo_and_a_commit(&shop).await?;
+    shop.shows("/console", "2 transactions need").await?;
+    let list = format!("{}/console/tx?status=stuck&name=refund", shop.url);
+    browser.open(&list).await?;
+    browser.tab_to("[href^='/console/repairs']").await?;
+    browser.press("\r").await?;
+    browser.sees("Confirm: retry 1 branch").await?;
+    browser.tab_to("[name=by]").await?;
+    browser.press("ann\tonce\t\r").await?;
+    browser.sees("stuck again").await?;
+    browser.run("document.body.innerText = ''").await?;
+    browser.call("Page.reload", json!({})).await?;
+    browser.sees("stuck again").await?;
+
+    browser
+        .open(&format!("{}/console/tx/{xid}", shop.url))
+        .await?;
+    browser.sees("keeps the other writer's changes").await?;
+    let repairs = "document.getElementById('why').innerText.split('ann ran retry').length - 1";
+    ensure!(browser.run(repairs).await? == 1);
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn rollback_that_waits_for_a_detached_proxy_needs_attention() -> Result<()> {
+    let (shop, mut browser) = tokio::try_join!(Shop::open(&[]), Browser::start())?;
+    let xid = Proxy::start(&shop, &[]).await?.write(&shop).await?;
+    browser
+        .open(&format!("{}/console/tx/{xid:016x}", shop.url))
+        .await?;
+    browser.tab_to("[name=by]").await?;
+    browser.press("ann\tthe proxy is gone\r").await?;
+    browser.sees("the proxy is gone").await?;
+    browser
+        .open(&format!("{}/console/tx?waits-for=agent", shop.url))
+        .await?;
+    browser.sees(&format!("{xid:016x}")).await?;
+    browser.open(&format!("{}/console", shop.url)).await?;
+    browser.sees("for which no agent is attached").await
 }
 
 #[tokio::test(flavor = "multi_thread")]
