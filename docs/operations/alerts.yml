@@ -62,9 +62,9 @@ groups:
         for: 0m
         labels: { severity: critical }
         annotations:
-          summary: "A database has probably lost branches of committed transactions, in a failover or a restore."
-          action: "search the coordinator's log for: no undo record; see docs/operations/troubleshooting.md"
-          console: /console/participants
+          summary: "A database has lost branches of committed transactions, in a failover or a restore."
+          action: "accede status names the transactions; see docs/operations/troubleshooting.md"
+          console: /console
       - alert: AccedeWritesRefused
         expr: increase(accede_refused_writes_total[10m]) > 0
         for: 0m
