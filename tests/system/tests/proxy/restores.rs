@@ -144,7 +144,7 @@ async fn new_proxy_names_the_transaction_that_a_failover_has_lost() -> Result<()
 async fn lost_held_session_is_named_although_the_coordinator_has_restarted() -> Result<()> {
     let server = Postgres::start();
     let mut f = Fixture::on(server.url("postgres")).await?;
-    let proxy = f.proxy(&["--mode", "held"]).await?;
+    let proxy = f.proxy(&["--mode", "held", "--commit-last"]).await?;
     let lost = transaction_at_risk(&f, &server, &proxy).await?;
     let (data, port) = (f.home.path().join("data"), stop(&mut f)?);
     server.fail_over();

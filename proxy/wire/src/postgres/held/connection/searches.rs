@@ -100,9 +100,12 @@ impl<H: Host> Connection<'_, H> {
     }
 
     async fn search(&mut self, sql: &Sql, statement: Bound<'_>, ends_batch: bool) -> Step {
+        self.batch.has_write |= sql.is_write();
         let mut footprint = match &sql.kind {
             Kind::Execute(name) => {
-                let text = self.statements.get(name).map(|it| it.query());
+                let prepared = self.statements.get(name);
+                self.batch.has_write |= prepared.is_some_and(|it| it.sql.is_write());
+                let text = prepared.map(|it| it.query());
                 self.host
                     .footprint(Bound::text(text.unwrap_or_default()))
                     .await

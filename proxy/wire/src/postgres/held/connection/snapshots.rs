@@ -112,7 +112,7 @@ impl<H: Host> Connection<'_, H> {
     /// Begins the transaction again if nothing has used its snapshot, as when a statement was only prepared.
     async fn renew_snapshot(&mut self) -> Step<bool> {
         self.settle().await?;
-        let is_unused = self.local.access == Access::None && self.statements.portals.is_empty();
+        let is_unused = self.local.access == Access::None;
         let may_end = self.local.status == Status::Open || self.servers.current == Place::Own;
         Ok(is_unused && may_end && self.suspend().await? && self.snapshot().await?.is_none())
     }
