@@ -61,7 +61,7 @@ pub(crate) struct Dev {
     /// Accept a trigger whose effects a rollback cannot undo. May be repeated.
     #[arg(long, value_name = "TABLE:TRIGGER", value_parser = table_and_trigger, requires = "database")]
     pub(crate) allow_trigger: Vec<(String, String)>,
-    /// Accept a function whose effects a rollback cannot undo: a NOTIFY, or on MySQL any write. May be repeated.
+    /// Accept a function whose effects a rollback cannot undo, such as NOTIFY, or on MySQL any write. May be repeated.
     #[arg(long, value_name = "NAME", requires = "database")]
     pub(crate) allow_function: Vec<String>,
     /// Refuse writes that have neither an XID nor a mark. With =false they run, and survive any rollback.

@@ -50,7 +50,7 @@ pub(crate) struct Proxy {
     /// Accept a trigger whose effects, such as a NOTIFY, a rollback cannot undo. May be repeated.
     #[arg(long, value_name = "TABLE:TRIGGER", value_parser = table_and_trigger)]
     pub(crate) allow_trigger: Vec<(String, String)>,
-    /// Accept a function whose effects a rollback cannot undo: a NOTIFY, or on MySQL any write. May be repeated.
+    /// Accept a function whose effects a rollback cannot undo, such as NOTIFY, or on MySQL any write. May be repeated.
     #[arg(long, value_name = "NAME")]
     pub(crate) allow_function: Vec<String>,
     /// How long a branch waits for a lock, in the database or at the coordinator.

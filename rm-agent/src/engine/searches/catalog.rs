@@ -23,7 +23,6 @@ use crate::{
             Syntax,
             search::{Column, Event, Mentions, Relation, Sort},
         },
-        postgres::skim::Words,
         statement::TableName,
     },
     clock, limits,
@@ -45,8 +44,8 @@ pub(super) struct Object {
     /// The names under which its rows are recorded.
     pub(super) recorded_as: Vec<String>,
     pub(super) reads: Vec<Mentions>,
-    /// It is a routine whose own text sends a notification.
-    pub(super) notifies: bool,
+    /// What a routine's own text does that no undo reverses.
+    pub(super) lasting_effect: Option<&'static str>,
     pub(super) triggers: Vec<(Event, Mentions)>,
     /// Each column in lowercase, and what an update of it changes.
     pub(super) cascades: Vec<(String, Mentions)>,
@@ -121,8 +120,9 @@ impl Object {
                 "cascade" => (object.cascades)
                     .push((second.to_lowercase(), Mentions::in_trigger(&first, syntax))),
                 _ if is_known => {
-                    let words = (syntax == Syntax::Postgres).then(|| Words::of(&first));
-                    object.notifies |= words.flatten().is_some_and(|it| it.body.effects.notifies);
+                    if syntax == Syntax::Postgres && object.lasting_effect.is_none() {
+                        object.lasting_effect = super::lasting::effect_in(&first);
+                    }
                     object.reads.push(Mentions::in_body(&first, syntax));
                 }
                 _ => object.reads.push(Mentions::opaque()),

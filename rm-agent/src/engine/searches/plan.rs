@@ -7,7 +7,7 @@ use std::{
     time::Instant,
 };
 
-use super::{AtPool, Dialect, Name, Role, catalog::Object, notifiers};
+use super::{AtPool, Dialect, Name, Role, catalog::Object, lasting};
 use crate::{
     at::{
         access::search::{Change, Event, Mentions, Relation, Scan, Search, Sought},
@@ -50,8 +50,9 @@ pub(crate) struct Plan {
     /// A routine, a trigger or a cascade may have effects even if it finds no row.
     pub(super) has_hidden_effects: bool,
     pub(crate) is_repeatable: bool,
-    /// The routines in its text or its views that may send a notification, by themselves or through others.
-    pub(crate) notifiers: Vec<String>,
+    /// The routines in its text or its views that have an effect which no undo reverses, each with the
+    /// name of that effect.
+    pub(crate) lasting_effects: Vec<(String, &'static str)>,
     /// Row locks cover its only scan, whether it finds its rows or not, because it names them by key.
     pub(super) is_covered_by_locks: bool,
 }
@@ -287,7 +288,7 @@ impl<DB: Dialect> AtPool<DB> {
             target: (mentions.written.first())
                 .and_then(|it| objects.get(&unqualified(&it.0)).cloned()),
             has_hidden_effects: reach.has_hidden_effects,
-            notifiers: notifiers::of(&search, &objects),
+            lasting_effects: lasting::effects(&search, &objects),
             events: reach.events,
             described: OnceLock::new(),
             relations: search.tables().filter_map(relation).collect(),

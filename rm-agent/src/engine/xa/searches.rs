@@ -50,7 +50,7 @@ impl Searches {
             ..statement.search_text()
         };
         let plan = pool.search_plan(text).await;
-        self.may_have_notified |= !plan.notifiers.is_empty();
+        self.may_have_notified |= (plan.lasting_effects.iter()).any(|(_, used)| *used == "NOTIFY");
         let mut footprint = plan.footprint(&statement.values());
         let missed = self.stale_reads.note(&footprint, &searcher);
         pool.check_stale_reads(missed, &searcher).await?;

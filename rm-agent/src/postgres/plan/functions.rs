@@ -29,18 +29,30 @@ pub(super) fn notifies(used: &str) -> bool {
 }
 
 impl Planner {
-    /// The refusal of a statement that a proxy's client runs under an XID, if one of its functions notifies.
-    pub(in crate::postgres) fn refuse_notifiers(&self, functions: &[String]) -> Result<(), Error> {
+    /// The refusal of a statement that a proxy's client runs under an XID, if one of its functions has
+    /// an effect that no undo reverses.
+    pub(in crate::postgres) fn refuse_lasting_effects(
+        &self,
+        effects: &[(String, &str)],
+    ) -> Result<(), Error> {
         let allowed = &self.shared.allowed.functions;
-        let Some(name) = functions.iter().find(|name| !allowed.contains(*name)) else {
+        let Some((name, used)) = effects.iter().find(|(name, _)| !allowed.contains(name)) else {
             return Ok(());
+        };
+        let (condition, otherwise) = if notifies(used) {
+            ("no listener acts on the transaction's rows", AFTER_DECISION)
+        } else {
+            (
+                "its effects may outlive a rollback",
+                "call it outside the global transaction",
+            )
         };
         Err(Error::Statement {
             part: format!(
-                "it calls the function {name}, which uses NOTIFY, and that cannot be undone"
+                "it calls the function {name}, which uses {used}, and that cannot be undone"
             ),
             advice: format!(
-                "if no listener acts on the transaction's rows, pass `--allow-function {name}`; otherwise {AFTER_DECISION}"
+                "if {condition}, pass `--allow-function {name}`; otherwise {otherwise}"
             ),
         })
     }

@@ -89,15 +89,15 @@ impl Sent<'_> {
 }
 
 impl Proxied {
-    pub(super) fn refuse_notifiers(
+    pub(super) fn refuse_lasting_effects(
         &self,
         xid: Option<Xid>,
         plan: Option<&Plan>,
     ) -> Result<(), Error> {
-        let notifiers = plan
+        let effects = plan
             .filter(|_| xid.is_some())
-            .map(|plan| &plan.notifiers[..]);
-        (self.pool.planner()).refuse_notifiers(notifiers.unwrap_or_default())
+            .map(|plan| &plan.lasting_effects[..]);
+        (self.pool.planner()).refuse_lasting_effects(effects.unwrap_or_default())
     }
 }
 

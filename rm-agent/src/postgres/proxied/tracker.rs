@@ -189,7 +189,11 @@ impl Tracker {
             proxied.pool.known_search_plan(text).map(Some)
         });
         // Only a wait can refuse a statement.
-        let plan = plan.filter(|plan| proxied.refuse_notifiers(sent.xid, plan.as_deref()).is_ok());
+        let plan = plan.filter(|plan| {
+            proxied
+                .refuse_lasting_effects(sent.xid, plan.as_deref())
+                .is_ok()
+        });
         let (Some(table), Some(plan)) = (table, plan) else {
             open.deferred = Some(Deferred {
                 sql: sent.sql.map(str::to_owned),
@@ -270,7 +274,7 @@ impl Tracker {
                 Some(text) => Some(proxied.pool.search_plan(text).await),
                 None => None,
             };
-            proxied.refuse_notifiers(xid, plan.as_deref())?;
+            proxied.refuse_lasting_effects(xid, plan.as_deref())?;
             let mut open = self.open.lock();
             open.note(
                 proxied,

@@ -467,6 +467,22 @@ async fn function_that_notifies_is_refused_unless_it_is_allowed() -> Result<()> 
 }
 
 #[tokio::test]
+async fn function_that_uses_dblink_is_refused() -> Result<()> {
+    let f = Fixture::new().await?;
+    let functions = "CREATE FUNCTION dblink_exec(text, text) RETURNS text RETURN 'only its name matters';
+                     CREATE FUNCTION reach_out() RETURNS text LANGUAGE plpgsql AS 'BEGIN RETURN dblink_exec(NULL, NULL); END'";
+    f.client().await?.ok(&[functions]).await?;
+    let (proxy, call) = (f.proxy(&[]).await?, "SELECT reach_out()");
+    let mut client = proxy.client_in(f.begin().await?).await?;
+    assert_eq!(client.run(call).await?, "error 0A000, idle");
+    let message = format!("{} {}", client.error, client.hint);
+    for part in ["uses dblink", "`--allow-function reach_out`"] {
+        assert!(message.contains(part), "{message}");
+    }
+    proxy.marked_client().await?.ok(&[call]).await
+}
+
+#[tokio::test]
 async fn multi_statement_query_may_set_the_isolation_level_before_writing() -> Result<()> {
     let f = Fixture::new().await?;
     let (proxy, xid) = (f.proxy(&[]).await?, f.begin().await?);

@@ -1,9 +1,23 @@
-//! Finds the routines through which a statement may send a notification on PostgreSQL, which no undo recalls.
+//! Finds the routines through which a statement has an effect on PostgreSQL that no undo reverses.
 
 use std::collections::HashSet;
 
 use super::{Name, plan::Objects};
-use crate::at::access::search::{Mentions, Search};
+use crate::at::{
+    access::search::{Mentions, Search},
+    postgres::skim::Words,
+};
+
+/// The name of such an effect in a routine's own body. `setval` does not count, because a local ROLLBACK
+/// leaves it too.
+pub(super) fn effect_in(body: &str) -> Option<&'static str> {
+    let body = Words::of(body)?.body;
+    if body.effects.notifies {
+        Some("NOTIFY")
+    } else {
+        body.effects.remote.map(|_| "dblink")
+    }
+}
 
 fn names(mentions: &Mentions) -> impl Iterator<Item = Name> {
     let searched = mentions.searched.iter().cloned().map(Name::Relation);
@@ -30,20 +44,20 @@ fn reached(
 }
 
 /// Leaves out triggers, which are checked by their tables.
-pub(super) fn of(search: &Search, objects: &Objects) -> Vec<String> {
-    if !objects.values().any(|object| object.notifies) {
+pub(super) fn effects(search: &Search, objects: &Objects) -> Vec<(String, &'static str)> {
+    if (objects.values()).all(|object| object.lasting_effect.is_none()) {
         return Vec::new();
     }
     let tables = search.tables().cloned().map(Name::Relation);
     let own = tables.chain(names(&search.mentions)).collect();
-    let notifies = |name: &Name| objects.get(name).is_some_and(|object| object.notifies);
-    let notifier = |name: Name| match &name {
+    let own_effect = |name: &Name| objects.get(name)?.lasting_effect;
+    let with_effect = |name: Name| match &name {
         Name::Routine(routine) => {
             let called = reached(vec![name.clone()], objects, |_| false);
-            called.iter().any(notifies).then(|| routine.clone())
+            Some((routine.clone(), called.iter().filter_map(own_effect).min()?))
         }
         Name::Relation(_) | Name::Cascades(_) => None,
     };
     let outermost = reached(own, objects, |name| matches!(name, Name::Routine(_)));
-    outermost.into_iter().filter_map(notifier).collect()
+    outermost.into_iter().filter_map(with_effect).collect()
 }
