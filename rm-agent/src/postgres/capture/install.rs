@@ -28,6 +28,8 @@ pub(in crate::postgres) const SQL: &str = concat!(
     include_str!("truncate.sql"),
     "\n",
     include_str!("view.sql"),
+    "\n",
+    include_str!("privileges.sql"),
 );
 
 /// How long one attempt to install or remove the capture waits for a table's lock. The table's

@@ -87,7 +87,11 @@ excess AS (SELECT * FROM judged WHERE holder = grantee AND NOT is_allowed),
 changes AS (
   SELECT grantee, 1 AS place, 'GRANT %s ON %s TO %s;' AS form, holder_name, name, privilege FROM judged
   WHERE is_allowed AND (grantee, oid, privilege) IN (SELECT grantee, oid, privilege FROM excess)
-  UNION ALL SELECT grantee, 2, 'REVOKE %s ON %s FROM %s CASCADE;', holder_name, name, privilege FROM excess),
+  UNION ALL SELECT grantee, 2, 'REVOKE %s ON %s FROM %s CASCADE;', holder_name, name, privilege FROM excess
+  -- Only its owner writes in the capture's schema.
+  UNION ALL SELECT a.grantee, 2, 'REVOKE %s ON %s FROM %s CASCADE;', r.name, c.oid::regclass::text, a.privilege_type
+  FROM pg_class c, aclexplode(c.relacl) a JOIN roles r ON r.oid = a.grantee
+  WHERE c.relnamespace = to_regnamespace('accede_capture') AND a.grantee <> c.relowner AND a.privilege_type <> 'SELECT'),
 statements AS (
   SELECT grantee, place, format(form, privileges, string_agg(name, ', ' ORDER BY name), holder_name) AS statement
   FROM (SELECT grantee, place, form, holder_name, name, string_agg(privilege, ', ' ORDER BY privilege) AS privileges

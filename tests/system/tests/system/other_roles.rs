@@ -153,6 +153,38 @@ async fn no_role_gets_more_from_accedes_tables_than_from_the_services() -> Resul
 }
 
 #[tokio::test]
+async fn no_other_role_can_exempt_a_table_from_rollbacks() -> Result<()> {
+    let server = Postgres::start();
+    let url = &server.url("postgres");
+    let before = "CREATE ROLE anon; ALTER DEFAULT PRIVILEGES GRANT ALL ON TABLES TO anon;
+        ALTER DEFAULT PRIVILEGES GRANT ALL ON SCHEMAS TO anon; CREATE TABLE note (id int PRIMARY KEY)";
+    run_as(url, "postgres", before).await?;
+    let is_denied = async |sql: &str| {
+        let sql = format!("BEGIN; SET LOCAL ROLE anon; {sql}; ROLLBACK");
+        let result = run_as(url, "postgres", &sql).await;
+        result.is_err_and(|error| error.to_string().contains("permission denied"))
+    };
+    schema(&["create", url])?;
+    schema(&["capture", url])?;
+    let keep = "INSERT INTO accede_capture.kept VALUES ('note')";
+    for sql in [
+        keep,
+        "DELETE FROM accede_capture.triggers",
+        "CREATE TABLE accede_capture.planted ()",
+    ] {
+        assert!(is_denied(sql).await, "{sql}");
+    }
+
+    // An earlier capture has left the privileges.
+    run_as(url, "postgres", "GRANT ALL ON accede_capture.kept TO anon").await?;
+    assert_eq!(run_schema(&["check", url])?.status.code(), Some(1));
+    schema(&["create", url])?;
+    assert!(is_denied(keep).await);
+    schema(&["check", url])?;
+    Ok(())
+}
+
+#[tokio::test]
 async fn postgres_roles_with_access_are_listed_and_can_be_revoked() -> Result<()> {
     let server = Postgres::start();
     let url = server.url("postgres");
