@@ -51,8 +51,8 @@ type Message struct {
 // Publish adds a message to a local transaction, and returns its id. Inside a global transaction, the
 // message is sent only if that commits too, which needs a connection of accedepgx or accedesql.
 //
-// On MySQL and MariaDB, call it after the write to the row that the key stands for, or the messages
-// of that key may be reordered.
+// On MySQL and MariaDB without the proxy, call it after the write to the row that the key stands
+// for, or the messages of that key may be reordered.
 func Publish(ctx context.Context, tx Tx, dialect Dialect, message Message) (string, error) {
 	// Checked first, because a row that cannot be sent blocks the rest of its key.
 	headers, body, err := message.encode()

@@ -35,7 +35,8 @@ pub fn use_mysql_xa() -> &'static str {
 /// The advice for a statement that writes to `accede_outbox` directly.
 pub fn how_to_publish(is_mysql: bool) -> &'static str {
     let proxy = if is_mysql {
-        "under an XID, only add messages, with INSERT … VALUES"
+        "under an XID, only add messages, with INSERT INTO accede_outbox (…) VALUES (…), without \
+         IGNORE or a database's name"
     } else {
         "run `accede schema create URL`, so that it holds messages until the global decision"
     };

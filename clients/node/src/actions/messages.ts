@@ -29,8 +29,8 @@ export interface PublishOptions {
  * Adds a message to a local transaction, and resolves to its id. The body is bytes, text or any
  * other JSON value. Inside a global transaction, the message is sent only if that commits too.
  *
- * On MySQL and MariaDB, call this after the write to the row that the key stands for, or the
- * messages of that key may be reordered.
+ * On MySQL and MariaDB without the proxy, call this after the write to the row that the key stands
+ * for, or the messages of that key may be reordered.
  */
 export async function publish(
   local: LocalTransaction,

@@ -58,6 +58,9 @@ struct RowLockView {
     key: String,
     holders: Vec<HolderView>,
     waiting: Vec<WaiterView>,
+    /// Some of the other waits are for a turn at this row.
+    #[serde(skip)]
+    has_queue: bool,
 }
 
 #[derive(Debug, Serialize)]
@@ -146,9 +149,11 @@ impl From<RowLockWaiter> for WaiterView {
     }
 }
 
-impl From<RowLockStatus> for RowLockView {
-    fn from(row: RowLockStatus) -> Self {
+impl RowLockView {
+    fn new(row: RowLockStatus, others: &DatabaseWaits) -> Self {
         Self {
+            has_queue: (others.waits.iter())
+                .any(|wait| wait.resource == row.resource && wait.row == row.key),
             resource: row.resource,
             row: describe_row_lock(&row.key),
             key: hex::encode(&row.key),
@@ -162,7 +167,9 @@ impl RowLocksView {
     pub(crate) fn new(list: ListRowLocksResponse, mut others: DatabaseWaits) -> Self {
         waits::name_rows(&mut others, describe_row_lock);
         Self {
-            row_locks: list.row_locks.into_iter().map(RowLockView::from).collect(),
+            row_locks: (list.row_locks.into_iter())
+                .map(|row| RowLockView::new(row, &others))
+                .collect(),
             more: list.more,
             other_waits: others.waits.into_iter().map(WaitView::from).collect(),
             more_waits: others.more > 0,
@@ -214,7 +221,7 @@ impl RowLocksView {
                 row.resource.as_str(),
                 &row.row,
                 &holders(&row.holders),
-                &waiting(&row.waiting),
+                &waiting(row),
             ]);
         }
         let mut text = trimmed(&table);
@@ -236,8 +243,11 @@ fn holders(holders: &[HolderView]) -> String {
     abbreviate(named.map(|holder| format!("{}{}", holder.xid, holder.mode.note())))
 }
 
-fn waiting(waiters: &[WaiterView]) -> String {
-    abbreviate(waiters.iter().map(|waiter| {
+fn waiting(row: &RowLockView) -> String {
+    if row.waiting.is_empty() && row.has_queue {
+        return "listed below".to_owned();
+    }
+    abbreviate(row.waiting.iter().map(|waiter| {
         let WaiterView { xid, mode, .. } = waiter;
         let since = text::duration(waiter.waiting_for_ms);
         format!("{xid}{} for {since}", mode.note())

@@ -26,7 +26,8 @@ pub fn scripts(statement: &str) -> Vec<Script> {
         sql,
         advice: format!(
             "{effect} Run the SQL in one transaction, and then repair with accept. If a statement fails or \
-             finds no row, the row has changed again: roll back, and retry the branch to get new SQL."
+             finds no row, roll back and look at that row. If somebody has run this SQL already, only accept, \
+             because new SQL would undo the branch twice. Otherwise retry the branch to get new SQL."
         ),
     };
     let (merging, restoring) = repair_sql::split(statement);

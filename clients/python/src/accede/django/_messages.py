@@ -33,8 +33,9 @@ def publish(
 ) -> str:
     """Adds a message to the enclosing `atomic()` block, and returns its id.
 
-    The body is bytes, text or a JSON value. On MySQL and MariaDB, call this after the `save()` of
-    the row that the key stands for, or the messages of that key may be reordered.
+    The body is bytes, text or a JSON value. On MySQL and MariaDB without the proxy, call this
+    after the `save()` of the row that the key stands for, or the messages of that key may be
+    reordered.
     """
     row = outbox_row(topic, body, key, headers)
     _insert(_connection(using), outbox_insert, row)

@@ -16,8 +16,8 @@ public final class Messages {
 
     /**
      * Adds a message to the local transaction, and returns its id. Inside a global transaction, the message is sent
-     * only if that commits too. On MySQL and MariaDB, call this after the write to the row that the key stands for, or
-     * the messages of that key may be reordered. With Hibernate, flush first.
+     * only if that commits too. On MySQL and MariaDB without the proxy, call this after the write to the row that the
+     * key stands for, or the messages of that key may be reordered. With Hibernate, flush first.
      */
     public static UUID publish(Connection connection, Message message) throws SQLException {
         requireTransaction(connection);
