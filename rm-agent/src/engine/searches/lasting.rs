@@ -54,6 +54,7 @@ pub(super) fn effects(search: &Search, objects: &Objects) -> Vec<(String, &'stat
     let with_effect = |name: Name| match &name {
         Name::Routine(routine) => {
             let called = reached(vec![name.clone()], objects, |_| false);
+            // Of several effects, "NOTIFY" sorts first. XA relies on that.
             Some((routine.clone(), called.iter().filter_map(own_effect).min()?))
         }
         Name::Relation(_) | Name::Cascades(_) => None,

@@ -133,7 +133,8 @@ async fn on_each(
     for _ in 0..ATTEMPTS {
         let mut locked = Vec::new();
         for table in left {
-            let call = format!("SELECT accede_capture.{function}({})", literal(&table));
+            let name = literal(&table);
+            let call = format!("SELECT accede_capture.{function}({name}::regclass)");
             if !attempt(pool, &call, doing).await? {
                 locked.push(table);
             }

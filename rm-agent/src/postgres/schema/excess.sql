@@ -83,15 +83,20 @@ judged AS (
     END AS is_allowed
   FROM sourced g JOIN holders h USING (grantee) JOIN abilities holder ON holder.oid = h.oid),
 excess AS (SELECT * FROM judged WHERE holder = grantee AND NOT is_allowed),
+-- What other roles may only read: the capture, and the function that renumbers messages with its owner's rights.
+reserved (name, owner, acl) AS (
+  SELECT oid::regclass::text, relowner, relacl FROM pg_class WHERE relnamespace = to_regnamespace('accede_capture')
+  UNION ALL SELECT 'SCHEMA accede_capture', nspowner, nspacl FROM pg_namespace WHERE nspname = 'accede_capture'
+  UNION ALL SELECT format('FUNCTION %s', p.oid::regprocedure), proowner, proacl FROM log, pg_proc p
+  WHERE pronamespace = log.relnamespace AND proname = 'accede_outbox_order'),
 -- A login may be entitled to what its group loses.
 changes AS (
   SELECT grantee, 1 AS place, 'GRANT %s ON %s TO %s;' AS form, holder_name, name, privilege FROM judged
   WHERE is_allowed AND (grantee, oid, privilege) IN (SELECT grantee, oid, privilege FROM excess)
   UNION ALL SELECT grantee, 2, 'REVOKE %s ON %s FROM %s CASCADE;', holder_name, name, privilege FROM excess
-  -- Only its owner writes in the capture's schema.
-  UNION ALL SELECT a.grantee, 2, 'REVOKE %s ON %s FROM %s CASCADE;', r.name, c.oid::regclass::text, a.privilege_type
-  FROM pg_class c, aclexplode(c.relacl) a JOIN roles r ON r.oid = a.grantee
-  WHERE c.relnamespace = to_regnamespace('accede_capture') AND a.grantee <> c.relowner AND a.privilege_type <> 'SELECT'),
+  UNION ALL SELECT a.grantee, 2, 'REVOKE %s ON %s FROM %s CASCADE;', r.name, o.name, a.privilege_type
+  FROM reserved o, aclexplode(o.acl) a JOIN roles r ON r.oid = a.grantee
+  WHERE a.grantee <> o.owner AND r.login <> current_user AND a.privilege_type NOT IN ('SELECT', 'USAGE')),
 statements AS (
   SELECT grantee, place, format(form, privileges, string_agg(name, ', ' ORDER BY name), holder_name) AS statement
   FROM (SELECT grantee, place, form, holder_name, name, string_agg(privilege, ', ' ORDER BY privilege) AS privileges

@@ -153,10 +153,11 @@ async fn no_role_gets_more_from_accedes_tables_than_from_the_services() -> Resul
 }
 
 #[tokio::test]
-async fn no_other_role_can_exempt_a_table_from_rollbacks() -> Result<()> {
+async fn no_other_role_can_change_the_capture_or_renumber_messages() -> Result<()> {
     let server = Postgres::start();
     let url = &server.url("postgres");
     let before = "CREATE ROLE anon; ALTER DEFAULT PRIVILEGES GRANT ALL ON TABLES TO anon;
+        ALTER DEFAULT PRIVILEGES GRANT ALL ON FUNCTIONS TO anon;
         ALTER DEFAULT PRIVILEGES GRANT ALL ON SCHEMAS TO anon; CREATE TABLE note (id int PRIMARY KEY)";
     run_as(url, "postgres", before).await?;
     let is_denied = async |sql: &str| {
@@ -167,19 +168,20 @@ async fn no_other_role_can_exempt_a_table_from_rollbacks() -> Result<()> {
     schema(&["create", url])?;
     schema(&["capture", url])?;
     let keep = "INSERT INTO accede_capture.kept VALUES ('note')";
-    for sql in [
-        keep,
-        "DELETE FROM accede_capture.triggers",
-        "CREATE TABLE accede_capture.planted ()",
-    ] {
+    let plant = "CREATE TABLE accede_capture.planted ()";
+    let renumber = "CREATE TEMPORARY TABLE own (id bigint);
+        CREATE TRIGGER own AFTER INSERT ON own FOR EACH ROW EXECUTE FUNCTION accede_outbox_order()";
+    for sql in [keep, plant, renumber, "DELETE FROM accede_capture.triggers"] {
         assert!(is_denied(sql).await, "{sql}");
     }
 
     // An earlier capture has left the privileges.
-    run_as(url, "postgres", "GRANT ALL ON accede_capture.kept TO anon").await?;
+    let earlier =
+        "GRANT ALL ON accede_capture.kept TO anon; GRANT ALL ON SCHEMA accede_capture TO anon";
+    run_as(url, "postgres", earlier).await?;
     assert_eq!(run_schema(&["check", url])?.status.code(), Some(1));
     schema(&["create", url])?;
-    assert!(is_denied(keep).await);
+    assert!(is_denied(keep).await && is_denied(plant).await);
     schema(&["check", url])?;
     Ok(())
 }
