@@ -132,7 +132,7 @@ async fn until_only_loss_is(f: &Fixture, xid: Xid) -> Result<()> {
 
 #[tokio::test]
 async fn new_proxy_names_the_transaction_that_a_failover_has_lost() -> Result<()> {
-    let server = Postgres::start();
+    let server = Postgres::start_unmanaged("");
     let f = Fixture::on(server.url("postgres")).await?;
     let lost = transaction_at_risk(&f, &server, &f.proxy(&[]).await?).await?;
     server.fail_over();
@@ -142,7 +142,7 @@ async fn new_proxy_names_the_transaction_that_a_failover_has_lost() -> Result<()
 
 #[tokio::test]
 async fn lost_held_session_is_named_although_the_coordinator_has_restarted() -> Result<()> {
-    let server = Postgres::start();
+    let server = Postgres::start_unmanaged("");
     let mut f = Fixture::on(server.url("postgres")).await?;
     let proxy = f.proxy(&["--mode", "held", "--commit-last"]).await?;
     let lost = transaction_at_risk(&f, &server, &proxy).await?;
