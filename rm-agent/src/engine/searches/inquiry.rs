@@ -412,6 +412,10 @@ impl<DB: Dialect> Inquiry<DB> {
             .waiting
             .wait((&self.pool, &self.searcher), request)
             .await?;
+        if until_undone && !left.undone.is_empty() && left.undecided.is_empty() {
+            // The statement looks again, and the writers that it then meets deserve as much time.
+            self.waiting.note_move((&self.pool, &self.searcher));
+        }
         let undone = left.undone.iter().copied().filter_map(Xid::from_u64);
         for record in undone.filter_map(|xid| matches.writers.get(&xid)).flatten() {
             record.undone_by(Some(clock::now()));

@@ -19,13 +19,13 @@ use crate::{
 /// The waits of one statement, over all its runs.
 #[derive(Debug)]
 pub(super) struct Waiting {
-    /// How long they may take together, unless the statement is in a queue that moves.
+    /// How long they may take together, unless there is progress.
     patience: Duration,
     /// How long to wait for a coordinator that has been lost.
     outage_limit: Duration,
     /// When the first of them began.
     began: Option<Instant>,
-    /// When a search ahead of it had last written the table.
+    /// When a search ahead of it had last written the table, or a rollback had last ended a wait.
     moved: Option<Instant>,
     /// The writers that wait for this transaction.
     pub(super) in_cycle: BTreeSet<Xid>,
@@ -57,7 +57,7 @@ impl Waiting {
 
     /// Renews the patience, which is meant to end a deadlock. Otherwise a long queue would go on all at once, and
     /// roll back in a chain. The client's own timeouts still apply.
-    fn note_move<DB: Dialect>(&mut self, (pool, searcher): (&AtPool<DB>, &Searcher)) {
+    pub(super) fn note_move<DB: Dialect>(&mut self, (pool, searcher): (&AtPool<DB>, &Searcher)) {
         let has_own_timeout = searcher.wait_limit + limits::LOCK_WAIT_MARGIN < pool.lock_wait();
         if !has_own_timeout || self.elapsed() + self.patience <= searcher.wait_limit {
             self.moved = Some(clock::now());

@@ -30,7 +30,7 @@ use self::{
         search_for_its_own_prepared_rows_is_refused, search_waits_for_what_a_cascade_has_changed,
     },
     numbers::{
-        long_queue_does_not_roll_back_in_a_chain,
+        long_queue_does_not_roll_back_in_a_chain, query_that_runs_again_waits_for_the_next_writer,
         query_with_a_fixed_snapshot_leaves_the_wait_to_the_commit,
         requests_that_wait_for_one_writer_take_different_numbers,
     },
@@ -169,6 +169,7 @@ macro_rules! on_server {
             generated_requests_equal_a_direct_connection
             requests_that_wait_for_one_writer_take_different_numbers
             long_queue_does_not_roll_back_in_a_chain
+            query_that_runs_again_waits_for_the_next_writer
             query_with_a_fixed_snapshot_leaves_the_wait_to_the_commit
             $own_test
         );

@@ -139,3 +139,30 @@ pub(super) async fn long_queue_does_not_roll_back_in_a_chain(server: Server) -> 
     assert!(was_slow || requests.iter().all(|it| !it.1), "{requests:?}");
     Ok(())
 }
+
+/// The two writers together take longer than a search's patience, but neither does alone.
+pub(super) async fn query_that_runs_again_waits_for_the_next_writer(server: Server) -> Result<()> {
+    let shop = Shop::new(server, TABLES).await?;
+    let (route, searcher) = (&shop.routes[0], shop.begin().await?);
+    let first = undecided(&shop, route, &["INSERT INTO invoice VALUES (1, 1)"]).await?;
+    let rollbacks = async {
+        let began = clock::now();
+        shop.until_awaited(first).await?;
+        let second = undecided(&shop, route, &["INSERT INTO invoice VALUES (2, 2)"]).await?;
+        tokio::time::sleep(SEARCH_PATIENCE * 3 / 5).await;
+        let middle = clock::now();
+        shop.roll_back(first).await?;
+        let first_took = clock::now() - began;
+        tokio::time::sleep(SEARCH_PATIENCE * 3 / 5).await;
+        shop.roll_back(second).await?;
+        anyhow::Ok(first_took.max(clock::now() - middle))
+    };
+    let search = take(&shop.routes[1], searcher, Style::ALL[0], (3, &[]));
+    let (number, longest) = tokio::join!(search, rollbacks);
+    // On a busy machine, one writer may have taken too long.
+    if longest? < SEARCH_PATIENCE {
+        assert_eq!(number?, 1);
+        assert_eq!(shop.commit(searcher).await?, Status::Committed);
+    }
+    Ok(())
+}
