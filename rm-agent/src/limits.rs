@@ -110,6 +110,9 @@ pub(crate) const SEARCH_LOOKUP: Duration = Duration::from_secs(2);
 /// How long it waits for the coordinator's list of writers, before it reads the undo records instead.
 pub(crate) const WRITERS_PATIENCE: Duration = Duration::from_millis(500);
 
+/// How often it asks whether hidden rows became visible before a snapshot, while the answers take too long to tell.
+pub(crate) const DATING_ATTEMPTS: usize = 3;
+
 /// How much later than the time in its record an undo is assumed to have committed. This counts only
 /// while the coordinator cannot tell.
 pub(crate) const UNDO_COMMIT_SLACK: Duration = Duration::from_secs(1);

@@ -92,12 +92,22 @@ impl<DB: Dialect> AtPool<DB> {
             search: queued.map_or(0, |it| it.1),
             ..AskWriters::default()
         };
-        let within = since.map(|at| clock::now() - at + limits::WRITERS_PATIENCE);
-        let (answer, asked) = self
-            .ask_writers(question, within.unwrap_or_default())
-            .await?;
-        // The coordinator has answered at some time between `asked` and now.
-        let (least, most) = (asked - from, clock::now() - from);
+        let mut attempts = 0;
+        let (answer, least, most) = loop {
+            let within = since.map(|at| clock::now() - at + limits::WRITERS_PATIENCE);
+            let (answer, asked) = self
+                .ask_writers(question.clone(), within.unwrap_or_default())
+                .await?;
+            // The coordinator has answered at some time between `asked` and now. So a slow answer can leave
+            // open whether rows became visible before `since` or after it.
+            let (least, most) = (asked - from, clock::now() - from);
+            let mut ages = answer.hiders.iter().filter_map(|it| it.visible_us_ago);
+            let is_unclear = ages.any(|age| (least..most).contains(&Duration::from_micros(age)));
+            attempts += 1;
+            if since.is_none() || !is_unclear || attempts == limits::DATING_ATTEMPTS {
+                break (answer, least, most);
+            }
+        };
         let mut hiders = Hiders {
             is_incomplete: since.is_some() && Duration::from_micros(answer.remembered_us) < most,
             search: queued.map_or(0, |it| it.1),
