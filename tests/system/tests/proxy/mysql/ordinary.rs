@@ -375,15 +375,15 @@ async fn early_messages_come_after_those_that_commit_before_them() -> Result<()>
             "SET sql_safe_updates = 1",
             "BEGIN",
             &format!("{publish} ('{mark}', 'k', 'a'), ('{mark}', 'k', 'b')"),
-            "SAVEPOINT s",
-            &format!("{publish} ('{mark}', 'k', 'gone')"),
-            "ROLLBACK TO s",
         ] {
             client.run(sql).await?;
         }
         direct
             .run(&format!("{publish} ('{mark}', 'k', 'other')"))
             .await?;
+        // On MySQL, this rollback leaves a gap lock, which would block the other insert.
+        let gone = format!("{publish} ('{mark}', 'k', 'gone')");
+        client.ok(&["SAVEPOINT s", &gone, "ROLLBACK TO s"]).await?;
         client.run("INSERT INTO item () VALUES ()").await?;
         let id = client.value("SELECT LAST_INSERT_ID()").await?;
         client.run("COMMIT").await?;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use accede_proto::{Xid, v1::Status};
-use accede_rm_agent::limits::SEARCH_PATIENCE;
+use accede_rm_agent::{is_retryable, limits::SEARCH_PATIENCE};
 use accede_tests::clock;
 use anyhow::Result;
 use futures_util::future::try_join_all;
@@ -117,11 +117,17 @@ pub(super) async fn long_queue_does_not_roll_back_in_a_chain(server: Server) -> 
         let written = clock::now();
         tokio::time::sleep(PAYMENT).await;
         let is_declined = id.is_multiple_of(3);
-        let has_failed =
-            taken.is_err() || !is_declined && shop.commit(xid).await? != Status::Committed;
-        if taken.is_err() || is_declined {
+        // A request that comes at the same moment as a writer is in no queue, and may meet a conflict.
+        let has_raced = match taken {
+            Err(error) if !error.downcast_ref().is_some_and(is_retryable) => return Err(error),
+            taken => taken.is_err(),
+        };
+        let has_failed = if has_raced || is_declined {
             shop.roll_back(xid).await?;
-        }
+            false
+        } else {
+            shop.commit(xid).await? != Status::Committed
+        };
         anyhow::Ok(([written, clock::now()], has_failed))
     };
     let decision = async {
