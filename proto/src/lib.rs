@@ -11,6 +11,7 @@ pub mod message;
 mod proof;
 #[doc(hidden)]
 pub mod repair_sql;
+#[doc(hidden)]
 pub mod retryable;
 pub mod rows;
 #[doc(hidden)]

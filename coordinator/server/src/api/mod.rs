@@ -2,8 +2,8 @@
 //! the queue of commands for the log.
 
 pub(crate) mod actions;
-pub(crate) mod audits;
-mod branches;
+mod audits;
+pub(crate) mod branches;
 mod branches_session;
 mod calls;
 pub(crate) mod cluster;

@@ -184,7 +184,7 @@ impl Metrics {
         }
     }
 
-    /// Counts a branch whose first commit order found no undo record.
+    /// Counts a committed branch that its database has lost.
     pub(crate) fn branch_lost(&self) {
         self.undo_missing.increment(1);
         self.lost_branches.fetch_add(1, Relaxed);
