@@ -145,7 +145,22 @@ def with_rest_framework(view, forgive, headers):
     return Client().post("/scripted/forgiven", headers=headers)
 
 
-@pytest.mark.parametrize("serve", [with_flask, with_fastapi_middleware, with_rest_framework])
+def with_ninja(view, forgive, headers):
+    from ninja import NinjaAPI
+
+    api = NinjaAPI(urls_namespace=unique())
+    api.post("/")(lambda request: view())
+    api.add_exception_handler(
+        AbortError, lambda request, error: api.create_response(request, forgive(), status=200)
+    )
+    serve = next(url.callback for url in api.urls[0] if url.name == "<lambda>")
+    django_project.SCRIPTS["forgiven"] = lambda: serve(RequestFactory().post("/"))
+    return Client().post("/scripted/forgiven", headers=headers)
+
+
+@pytest.mark.parametrize(
+    "serve", [with_flask, with_fastapi_middleware, with_rest_framework, with_ninja]
+)
 @pytest.mark.parametrize("writer", ["view", "repeatable view", "exception handler"])
 def test_a_handled_exception_counts_only_after_a_write(serve, writer):
     def view():

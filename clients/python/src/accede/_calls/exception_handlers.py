@@ -51,6 +51,18 @@ def _hook_rest_framework(module: Any) -> None:
     module.APIView.handle_exception = _noting_argument(module.APIView.handle_exception)
 
 
+@when_imported("ninja.main")
+def _hook_ninja(module: Any) -> None:
+    plain_handle = module.NinjaAPI.on_exception
+
+    @functools.wraps(plain_handle)
+    def on_exception(api: object, request: object, exc: BaseException) -> Any:
+        _note_exception(exc)
+        return plain_handle(api, request, exc)
+
+    module.NinjaAPI.on_exception = on_exception
+
+
 @when_imported("flask.app")
 def _hook_flask(module: Any) -> None:
     """Not `handle_user_exception`, which extensions such as Flask-RESTful replace."""
