@@ -133,6 +133,13 @@ impl Kind {
         }
     }
 
+    pub(super) fn may_call_functions(&self) -> bool {
+        match self {
+            Self::Set(set) => !set.expressions.is_empty(),
+            kind => *kind == Self::Query,
+        }
+    }
+
     /// Whether the statement may write rows by itself.
     pub(super) fn writes_rows(&self) -> bool {
         const WORDS: &[&str] = &[

@@ -11,6 +11,7 @@ mod remnants;
 mod row_count;
 mod search;
 mod statement;
+mod unmarked;
 
 use std::collections::HashMap;
 

@@ -92,7 +92,8 @@ fn read(sql: &[u8], mode: Mode) -> (Statement, bool) {
         let tokens = statement.tokens();
         let is_write = statement.keywords.writes || tokens.is(0, "call do");
         writes |= is_write;
-        evades_required |= is_reset && (is_write || tokens.is(0, "copy execute"));
+        evades_required |=
+            is_reset && (is_write || tokens.is(0, "copy execute") || may_call_writer(&statement));
         is_reset |= tokens.is(0, "reset") && tokens.is(1, "all");
         evades_required |= may_destroy && tokens.is(0, "close") && tokens.is(1, "all");
         may_destroy |= tokens.is(0, "truncate drop alter call do");
@@ -120,6 +121,16 @@ fn read(sql: &[u8], mode: Mode) -> (Statement, bool) {
         None => Statement::Work,
     };
     (statement, evades_required)
+}
+
+/// Whether a query calls a function that may write. Pools call `pg_advisory_unlock_all` when they reset a session.
+fn may_call_writer(statement: &Scanned<'_>) -> bool {
+    let is_unknown = |name: &String| {
+        !name.starts_with("pg_")
+            && name != "set_config"
+            && !Token::Word(name).is(statements::BEFORE_PARENTHESIS)
+    };
+    statement.tokens().is(0, WORK) && statement.reader.body.calls.iter().any(is_unknown)
 }
 
 fn classify_one(statement: &Scanned<'_>, mode: Mode) -> Statement {

@@ -6,6 +6,7 @@ mod keywords;
 
 use accede_rm_agent::proxied::{Reader, Token, Tokens, scan};
 
+pub(crate) use self::keywords::BEFORE_PARENTHESIS;
 use self::keywords::Keywords;
 
 /// One statement.

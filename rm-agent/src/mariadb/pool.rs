@@ -65,7 +65,9 @@ impl AtPool {
     }
 
     /// The database that all sessions of the pool use.
-    pub(super) fn database(&self) -> &str {
+    #[doc(hidden)]
+    #[must_use]
+    pub fn database(&self) -> &str {
         &self.own().database
     }
 

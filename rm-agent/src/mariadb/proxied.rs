@@ -22,7 +22,9 @@ use sqlx::{
 };
 
 pub(super) use self::extent::Extent;
-pub use self::{extent::ROLLBACK, parameter::Parameter, reads::count_undos};
+pub use self::{
+    extent::ROLLBACK, parameter::Parameter, reads::count_undos, searches::written_by_functions,
+};
 pub use super::ordinary::statement::Ordinary;
 use super::{
     AtConnection, AtPool, Statement, Step,

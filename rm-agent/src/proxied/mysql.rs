@@ -10,7 +10,10 @@ pub use crate::{
         transaction::answer::{Answer, AnswerNotes},
     },
     mariadb::{
-        proxied::{Loan, Ordinary, Parameter, ROLLBACK, Work, count_undos, forget_tables},
+        proxied::{
+            Loan, Ordinary, Parameter, ROLLBACK, Work, count_undos, forget_tables,
+            written_by_functions,
+        },
         row_count::{mentions_row_count, with_row_count},
     },
 };

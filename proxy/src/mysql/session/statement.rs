@@ -2,7 +2,7 @@
 //!
 //! | The statement | Without an XID | Under an XID | `local` | `closed` |
 //! |---|---|---|---|---|
-//! | only reads | relayed | relayed after a review | the same | the same |
+//! | only reads | relayed, unless a function writes | relayed after a review | the same | the same |
 //! | writes or locks rows | refused if it writes | run by the agent | relayed after a wait | refused |
 //! | commits | relayed | commits the branch | relayed | relayed |
 //! | is anything else | refused if it destroys rows | refused | relayed, after a wait if it may write | refused |
@@ -11,7 +11,6 @@ use accede_proxy_wire::{
     Scope,
     loss::Writes,
     mysql::{Error, Part, Response, Shape, answer::Correction, codes, status},
-    postgres::guard,
     target,
 };
 use accede_rm_agent::proxied::mysql::normalize;
@@ -219,13 +218,10 @@ impl Session<'_> {
         };
         let writes_rows = kinds.iter().any(Kind::writes_rows);
         if self.scope == Scope::Plain && (writes_rows || first_write.is_some()) {
-            self.server.writer.note_unmarked_write();
-            if requires {
-                let table = sql.get(first_write.unwrap_or(0)..).and_then(target::name);
-                let reason = guard::reason(table.as_deref(), "connect as USER~local");
-                self.server.writer.note_refused_write(&reason);
-                return Err(Error::unsupported(reason).into());
-            }
+            let table = || sql.get(first_write.unwrap_or(0)..).and_then(target::name);
+            self.admit_unmarked_write(table)?;
+        } else if self.scope == Scope::Plain && kinds.iter().any(Kind::may_call_functions) {
+            Box::pin(self.admit_unmarked_query(request)).await?;
         }
         let had_plain_work = self.has_plain_work;
         for kind in &kinds {

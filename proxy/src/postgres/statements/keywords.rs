@@ -3,7 +3,7 @@
 use accede_rm_agent::proxied::Token;
 
 /// The keywords and built-in functions that may precede a parenthesis in a read-only query.
-const BEFORE_PARENTHESIS: &str = "select from join on using where having by and or not in any all \
+pub(crate) const BEFORE_PARENTHESIS: &str = "select from join on using where having by and or not in any all \
     exists as when then else union over filter cast coalesce nullif count sum min max avg lower upper \
     now date_trunc extract greatest least";
 

@@ -47,6 +47,15 @@ const BUILT_IN: &str = "select from join on using where having by and or not in 
     then else union over filter values value conflict returning set array row cast count sum min max \
     avg now varchar numeric decimal char key index lateral is distinct if return";
 
+/// The conditions of PL/pgSQL by which a routine expects a duplicate key. `OTHERS` is left out, because it
+/// mostly surrounds the INSERT of an audit or an error log, whose writers must not wait for each other.
+const DUPLICATE_HANDLERS: [&str; 4] = [
+    "unique_violation",
+    "exclusion_violation",
+    "integrity_constraint_violation",
+    "sqlstate",
+];
+
 /// The length up to which the values of an INSERT are looked at.
 const MAX_KEPT_BYTES: usize = 64 * 1024;
 
@@ -80,7 +89,12 @@ impl Mentions {
         let Some(text) = Text::of(body, syntax) else {
             return Self::opaque();
         };
-        let mut mentions = text.mentions(text.searched_places().into_iter());
+        let mut places = text.searched_places();
+        // A routine that catches a duplicate key learns which rows exist.
+        if text.has_pair(&["when", "or"], &DUPLICATE_HANDLERS) {
+            places.extend(text.writes().into_iter().map(|(place, _)| place));
+        }
+        let mut mentions = text.mentions(places.into_iter());
         mentions.is_opaque = text.indexes().any(|index| text.is(index, &["execute"]));
         mentions
     }
@@ -133,6 +147,8 @@ pub struct Search {
     pub reads_snapshot: bool,
     /// It would rather fail than wait for a lock.
     pub is_impatient: bool,
+    /// The text has only one statement.
+    pub is_single: bool,
     sql: Box<str>,
     syntax: Syntax,
     tokens: Vec<crate::token::Token>,
@@ -218,6 +234,7 @@ impl Search {
             takes_locks,
             reads_snapshot: selects > usize::from(is_locking),
             is_impatient: has(&["nowait"]),
+            is_single: starts.len() == 1,
             mentions,
             syntax,
             sql: if keeps_text { sql } else { "" }.into(),
@@ -239,6 +256,7 @@ impl Search {
             takes_locks: is_work,
             reads_snapshot: is_work,
             is_impatient: false,
+            is_single: false,
             sql: "".into(),
             syntax,
             tokens: Vec::new(),

@@ -99,6 +99,14 @@ impl Plan {
         !self.search.takes_locks && (!self.writes() || self.searches_everything())
     }
 
+    /// The names that a query's routines write, also from behind a view, and whether each is known to be a
+    /// permanent table of this server.
+    pub(crate) fn hidden_writes(&self) -> impl Iterator<Item = (&str, bool)> {
+        let is_query = self.search.mentions.written.is_empty();
+        let events = self.events.iter().filter(move |_| is_query);
+        events.map(|(name, ..)| (&**name, self.written.contains(&name.to_ascii_lowercase())))
+    }
+
     pub(super) fn searches_everything(&self) -> bool {
         self.tables.first().is_some_and(String::is_empty)
     }
@@ -305,8 +313,10 @@ impl<DB: Dialect> AtPool<DB> {
             let is_checked_read = text.role.is_none() && plan.search.mentions.written.is_empty();
             scan.is_keyed && (scan.is_target || is_checked_read)
         };
-        plan.is_covered_by_locks =
-            plan.search.takes_locks && matches!(plan.scans(), [scan] if is_locked(scan));
+        // A later statement could change the settings under which a missed row is looked up.
+        plan.is_covered_by_locks = plan.search.takes_locks
+            && plan.search.is_single
+            && matches!(plan.scans(), [scan] if is_locked(scan));
         let narrowed = plan
             .relations
             .values()

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use super::{Loan, Work, parameter, session};
+use super::{AtPool, Loan, Work, parameter, session};
 use crate::{
     at::access::Syntax,
     context::Kind,
@@ -24,6 +24,22 @@ const FINAL_ERRORS: [u16; 7] = [1044, 1142, 1143, 1370, 1205, 1213, 1317];
 pub(super) struct Relaying {
     inquiry: Inquiry<sqlx::MySql>,
     keeps_snapshot: bool,
+}
+
+fn text(sql: &str, is_prepared: bool) -> Text<'_> {
+    Text {
+        sql: Some(sql),
+        is_prepared,
+        role: None,
+        follows_cascades: false,
+    }
+}
+
+/// A table that a query's functions write, as far as their definitions show.
+pub async fn written_by_functions(pool: &AtPool, sql: &str, is_prepared: bool) -> Option<String> {
+    let plan = pool.search_plan(text(sql, is_prepared)).await;
+    let (table, _) = plan.hidden_writes().find(|(_, is_table)| *is_table)?;
+    Some(table.to_owned())
 }
 
 impl Loan {
@@ -56,12 +72,7 @@ impl Loan {
     }
 
     pub(super) async fn search_plan(&self, work: Work<'_>) -> Arc<Plan> {
-        let text = Text {
-            sql: Some(work.sql),
-            is_prepared: work.parameters.is_some(),
-            role: None,
-            follows_cascades: false,
-        };
+        let text = text(work.sql, work.parameters.is_some());
         self.pool.search_plan(text).await
     }
 

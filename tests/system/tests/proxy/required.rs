@@ -14,7 +14,8 @@ pub(crate) async fn refuses_only_lost_writes(f: &Fixture, proxy: &Proxy) -> Resu
     let function =
         format!("CREATE OR REPLACE FUNCTION take() RETURNS void LANGUAGE sql AS '{TAKE}'");
     f.client().await?.ok(&[&function]).await?;
-    client.ok(&["VACUUM stock", "DISCARD ALL"]).await?;
+    let reset = "RESET ALL; SELECT pg_advisory_unlock_all(); SELECT count(*) FROM stock";
+    client.ok(&["VACUUM stock", "DISCARD ALL", reset]).await?;
     let (block, procedure) = (
         format!("BEGIN; {TAKE}; COMMIT"),
         format!("DO 'BEGIN {TAKE}; COMMIT; END'"),
@@ -24,6 +25,7 @@ pub(crate) async fn refuses_only_lost_writes(f: &Fixture, proxy: &Proxy) -> Resu
         &["SELECT take()"],
         &["TRUNCATE stock"],
         &["RESET ALL; DELETE FROM stock"],
+        &["RESET ALL; SELECT take()"],
         &[&block],
         &[&procedure],
         &["BEGIN", "SELECT 1", "RESET ALL", TAKE, "COMMIT"],

@@ -95,6 +95,43 @@ async fn unmarked_and_discarded_writes_are_refused() -> Result<()> {
 }
 
 #[tokio::test]
+async fn unmarked_query_is_refused_if_its_function_writes() -> Result<()> {
+    let f = Fixture::new(&[]).await?;
+    let take =
+        format!("CREATE FUNCTION take() RETURNS int MODIFIES SQL DATA BEGIN {TAKE}; RETURN 1; END");
+    let definitions = [
+        &take,
+        "CREATE FUNCTION outer_take() RETURNS int MODIFIES SQL DATA RETURN take()",
+        "CREATE VIEW taken AS SELECT take() AS one",
+        "CREATE FUNCTION total() RETURNS int READS SQL DATA RETURN (SELECT sum(count) FROM stock)",
+        "CREATE FUNCTION draft() RETURNS int MODIFIES SQL DATA
+         BEGIN CREATE TEMPORARY TABLE scratch (a int); INSERT INTO scratch VALUES (1); RETURN 1; END",
+    ];
+    f.direct().await?.ok(&definitions).await?;
+    let mut client = f.client_with(0).await?;
+    for sql in [
+        "SELECT take()",
+        "DO outer_take()",
+        "SET @one = take()",
+        "SELECT * FROM taken",
+        "WITH one AS (SELECT take()) SELECT * FROM one",
+    ] {
+        client.fails(sql, 1235).await.context(sql)?;
+    }
+    assert_eq!(f.count().await?, "100");
+    let reads = [
+        "SELECT total(), draft(), replace('a', 'a', 'b')",
+        "SELECT count FROM stock FOR UPDATE",
+    ];
+    client.ok(&reads).await?;
+    client
+        .ok(&["SET accede.xid = 'local'", "SELECT take()"])
+        .await?;
+    assert_eq!(f.count().await?, "99");
+    Ok(())
+}
+
+#[tokio::test]
 async fn reason_names_the_violated_constraint_but_no_value() -> Result<()> {
     let f = Fixture::new(&[]).await?;
     let table = "CREATE TABLE account (id int PRIMARY KEY, email varchar(20), UNIQUE KEY one_email (email))";
