@@ -185,7 +185,8 @@ impl DeltaReader {
             }
         }
         // A RETURNING list that names the table, as in `to_jsonb(stock)`, reads every column.
-        if seen.contains(&self.row_name(update)?) {
+        let row = self.row_name(update)?;
+        if seen.contains(&row) || update.selection.iter().any(|it| self.passes_row(it, &row)) {
             return None;
         }
         let mut equal = Vec::new();
@@ -251,6 +252,17 @@ impl DeltaReader {
         };
         let alias = alias.as_ref().map(|alias| &alias.name);
         alias.or(name.0.last()?.as_ident()).map(self.identifier)
+    }
+
+    /// Whether a function or a cast may get the whole row. Elsewhere, its name is more likely that of a column.
+    fn passes_row(&self, condition: &Expr, row: &str) -> bool {
+        let visit = |expr: &Expr| match expr {
+            Expr::Function(_) | Expr::Cast { .. } if self.columns_of(expr).contains(row) => {
+                ControlFlow::Break(())
+            }
+            _ => ControlFlow::Continue(()),
+        };
+        visit_expressions(condition, visit).is_break()
     }
 
     fn column_of(&self, expr: &Expr) -> Option<String> {
@@ -424,6 +436,8 @@ mod tests {
             "UPDATE shop.stock SET count = count - 1 RETURNING to_jsonb(stock)",
             "UPDATE stock AS s SET count = count - 1 RETURNING s::text",
             "UPDATE stock SET count = count - 1 WHERE is_plenty(stock.*)",
+            "UPDATE stock SET count = count - 1 WHERE is_plenty(stock)",
+            "UPDATE stock s SET count = count - 1 WHERE s::text LIKE '%7%'",
             "UPDATE stock SET count = count - 1 WHERE count = 7",
             "UPDATE stock SET count = count - 1 WHERE count >= 2",
             "UPDATE stock SET count = count + 1 WHERE count >= 1",

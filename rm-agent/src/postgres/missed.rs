@@ -235,6 +235,9 @@ impl AtConnection {
         let found = timeout(limits::LOCK_WAIT, self.pool.phase_two().fetch_all(named));
         let found = match found.await.map_err(|_| is_locked())? {
             Ok(found) => found,
+            Err(error) if sql_state(&error).as_deref() == Some(codes::LOCK_NOT_AVAILABLE) => {
+                return Err(is_locked());
+            }
             Err(error) if is_caused_by_query(&error) => {
                 tracing::debug!(%error, query = &*query, "cannot determine the rows that a statement names");
                 return Ok(Vec::new());

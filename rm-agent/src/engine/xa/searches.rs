@@ -11,7 +11,7 @@ use crate::{
     engine::{
         dialect::Concurrent,
         pool::{AtPool, connection::PooledConnection},
-        searches::{StaleReads, Text, View},
+        searches::{Plan, StaleReads, Text, View},
         transaction::statement::Statement,
     },
     error::Error,
@@ -25,8 +25,9 @@ pub(super) struct Searches {
     view: View,
     /// The database has said that each statement gets a new snapshot.
     sees_latest_rows: bool,
-    /// A statement may have sent a notification, so the branch must not commit as if it had only read.
-    pub(super) may_have_notified: bool,
+    /// A query may have had an effect that the database does not report, so the branch must not commit as if it
+    /// had only read.
+    pub(super) has_unseen_effects: bool,
 }
 
 /// A snapshot that may lack some of the rows which a statement seeks.
@@ -50,7 +51,7 @@ impl Searches {
             ..statement.search_text()
         };
         let plan = pool.search_plan(text).await;
-        self.may_have_notified |= (plan.lasting_effects.iter()).any(|(_, used)| *used == "NOTIFY");
+        self.has_unseen_effects |= has_unseen_effects(&plan, DB::SYNTAX);
         let mut footprint = plan.footprint(&statement.values());
         let missed = self.stale_reads.note(&footprint, &searcher);
         pool.check_stale_reads(missed, &searcher).await?;
@@ -102,7 +103,14 @@ impl Searches {
     }
 }
 
-/// A query that finds a row in that case. At SERIALIZABLE, InnoDB locks the latest rows.
+/// PostgreSQL tells whether a transaction has written, unless that was to a foreign table. MySQL does not.
+fn has_unseen_effects(plan: &Plan, syntax: Syntax) -> bool {
+    let notifies = (plan.lasting_effects.iter()).any(|(_, used)| *used == "NOTIFY");
+    let is_unseen = |(_, is_table): (&str, bool)| !is_table || syntax == Syntax::MySql;
+    notifies || plan.hidden_writes().any(is_unseen)
+}
+
+/// A query that finds a row if each statement gets a new snapshot. At SERIALIZABLE, InnoDB locks the latest rows.
 fn if_each_statement_has_a_snapshot(syntax: Syntax) -> &'static str {
     if syntax == Syntax::MySql {
         "SELECT 1 FROM DUAL \

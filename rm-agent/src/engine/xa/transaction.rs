@@ -201,7 +201,7 @@ impl<DB: Concurrent> XaConnection<DB> {
         self.published.renumber::<DB>(self.pooled.get()).await?;
         if let Some(xid) = self.xid()
             && (self.has_written
-                || self.searches.may_have_notified
+                || self.searches.has_unseen_effects
                 || DB::has_written(&mut self.pooled).await?)
             && let Some(branch) = self.branch.take()
         {

@@ -130,3 +130,29 @@ async fn duplicate_in_a_function_or_a_with_query_waits_for_its_undecided_row() {
         );
     }
 }
+
+#[tokio::test]
+async fn insert_does_not_skip_a_row_whose_lookup_meets_the_lock_timeout() {
+    let f = Fixture::new(REQUESTS).await;
+    f.branch(xid(1), &[INSERT]).await.expect("the first row");
+    let url = format!("{}?options=-c%20lock_timeout%3D100", f.url);
+    let pool = f.another(&url, |builder| builder);
+    let mut tx = pool.begin_in(xid(2)).await.expect("begins");
+    let other_row = "INSERT INTO request (key) VALUES (2)";
+    run(&mut tx, other_row).await.expect("locks the table");
+    let insert = async {
+        let waiting =
+            "SELECT count(*) FROM pg_locks WHERE relation = 'request'::regclass AND NOT granted";
+        let queued = until(async || match f.number(waiting).await {
+            0 => Err(std::io::Error::other("the migration does not wait").into()),
+            _ => Ok(()),
+        });
+        queued.await.expect("the migration waits");
+        let result = run(&mut tx, &format!("{INSERT} ON CONFLICT DO NOTHING")).await;
+        tx.rollback().await.expect("rolls back");
+        result
+    };
+    let (result, ()) = tokio::join!(insert, f.execute("BEGIN; LOCK request; COMMIT"));
+    let error = result.expect_err("the row may be undecided");
+    assert!(error.to_string().contains("no other session"), "{error}");
+}

@@ -26,6 +26,7 @@ use self::{
         later_query_at_read_committed_sees_an_earlier_branch,
         page_cannot_overwrite_a_hidden_change,
         query_is_refused_if_its_snapshot_lacks_an_earlier_branch,
+        query_that_writes_unseen_does_not_commit_as_a_read,
         report_may_read_an_old_snapshot_but_not_write_afterward,
         search_for_its_own_prepared_rows_is_refused, search_waits_for_what_a_cascade_has_changed,
     },
@@ -212,6 +213,7 @@ on_server!(xa, super::Server::Xa;
     search_for_its_own_prepared_rows_is_refused
     query_is_refused_if_its_snapshot_lacks_an_earlier_branch
     report_may_read_an_old_snapshot_but_not_write_afterward
+    query_that_writes_unseen_does_not_commit_as_a_read
     later_query_at_read_committed_sees_an_earlier_branch
     copy_of_a_table_has_the_rows_that_were_hidden
     page_cannot_overwrite_a_hidden_change
@@ -222,4 +224,5 @@ on_server!(xa_on_mariadb, super::Server::MariaDbXa;
     search_waits_for_what_a_cascade_has_changed
     query_is_refused_if_its_snapshot_lacks_an_earlier_branch
     report_may_read_an_old_snapshot_but_not_write_afterward
+    query_that_writes_unseen_does_not_commit_as_a_read
 );

@@ -257,10 +257,25 @@ pub(super) async fn search_follows_routines_triggers_and_partitions(server: Serv
          CREATE FUNCTION fill() RETURNS trigger LANGUAGE plpgsql AS
            'BEGIN NEW.amount = richest(); RETURN NEW; END';
          CREATE TABLE filled (id bigint PRIMARY KEY, amount bigint);
-         CREATE TRIGGER fill BEFORE INSERT ON filled FOR EACH ROW EXECUTE FUNCTION fill()"
+         CREATE TRIGGER fill BEFORE INSERT ON filled FOR EACH ROW EXECUTE FUNCTION fill();
+         CREATE FUNCTION claim() RETURNS bigint LANGUAGE plpgsql AS
+           'BEGIN INSERT INTO ledger VALUES (1, 1); RETURN 1; EXCEPTION WHEN unique_violation THEN RETURN 0; END'"
     );
     const CHEER: &[&str] = &["UPDATE event SET mood = 'glad' WHERE id = 1"];
-    let cases: [Case; 7] = [
+    let cases: [Case; 10] = [
+        (
+            &["INSERT INTO ledger VALUES (1, 2)"],
+            "SELECT claim()",
+            &[],
+            true,
+        ),
+        (&[PAY], "SELECT claim()", &[], false),
+        (
+            &[SPEND],
+            "SELECT balance FROM (SELECT balance FROM customer WHERE id = 1 FOR UPDATE) merge",
+            &[],
+            true,
+        ),
         (&[SPEND], "SELECT richest()", &[], true),
         (&[PAY], "SELECT richest()", &[], false),
         (&[SPEND], "INSERT INTO filled (id) VALUES (?)", &[1], true),

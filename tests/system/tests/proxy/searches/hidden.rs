@@ -34,6 +34,40 @@ pub(super) async fn search_for_its_own_prepared_rows_is_refused(server: Server) 
     Ok(())
 }
 
+pub(super) async fn query_that_writes_unseen_does_not_commit_as_a_read(
+    server: Server,
+) -> Result<()> {
+    let definitions = match server {
+        Server::MariaDbXa => {
+            "CREATE FUNCTION record() RETURNS bigint MODIFIES SQL DATA
+               BEGIN INSERT INTO ledger VALUES (1, 1); RETURN 1; END"
+        }
+        _ => {
+            "CREATE EXTENSION postgres_fdw;
+             DO $$ BEGIN EXECUTE format(
+               'CREATE SERVER own FOREIGN DATA WRAPPER postgres_fdw OPTIONS (host %L, port %L, dbname %L)',
+               host(inet_server_addr()), inet_server_port(), current_database()); END $$;
+             CREATE USER MAPPING FOR CURRENT_USER SERVER own;
+             CREATE FOREIGN TABLE remote (id bigint, amount bigint) SERVER own OPTIONS (table_name 'ledger');
+             CREATE FUNCTION record() RETURNS bigint LANGUAGE sql AS 'INSERT INTO remote VALUES (1, 1) RETURNING id'"
+        }
+    };
+    let tables = format!("{TABLES}; {definitions}; CREATE VIEW recorded AS SELECT record() AS id");
+    let shop = Shop::new(server, &tables).await?;
+    let (xid, query) = (shop.begin().await?, [step("SELECT id FROM recorded", &[])]);
+    let result = shop.routes[0]
+        .run(Some(xid), Style::ALL[0], steps(&query))
+        .await;
+    // PostgreSQL refuses to prepare the branch, but it may stay open instead.
+    if let Err(error) = result {
+        assert!(error.to_string().contains("foreign table"), "{error}");
+    }
+    shop.roll_back(xid).await?;
+    let count = [step("SELECT count(*) FROM ledger", &[])];
+    assert_eq!(shop.database.run(steps(&count)).await?, [[0]]);
+    Ok(())
+}
+
 pub(super) async fn page_cannot_overwrite_a_hidden_change(server: Server) -> Result<()> {
     let shop = Shop::new(server, TABLES).await?;
     for ((writing, searching), balance) in pairs(&shop).into_iter().zip([70, 40]) {
