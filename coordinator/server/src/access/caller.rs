@@ -163,7 +163,8 @@ fn admit(context: &ServerContext, request: &Request) -> Result<Caller, Status> {
         identify(clients, context.peers.as_ref(), request).map_err(Status::unauthenticated)?;
     if !client.may(right) {
         return Err(Status::permission_denied(format!(
-            "client {} needs the role {} for this request; add it in the coordinator's clients file",
+            "client {} needs the role {} for this request; use the token of a client that has it, or \
+             add it in the coordinator's clients file",
             client.name,
             right.role()
         )));

@@ -92,6 +92,16 @@ impl ErrorResponse {
         Self(Vec::from_iter(fields).join(&0).into())
     }
 
+    /// Adds a hint, unless the error has one.
+    pub(crate) fn with_hint(self, hint: &str) -> Self {
+        match self.0.strip_suffix(&[0]) {
+            Some(fields) if self.field(b'H').is_none() => {
+                Self([fields, b"H", hint.as_bytes(), &[0, 0]].concat().into())
+            }
+            _ => self,
+        }
+    }
+
     /// Appends this error to `output` as an ErrorResponse message.
     pub fn write(&self, output: &mut BytesMut) {
         message::write(output, backend::ERROR_RESPONSE, &[&self.0]);

@@ -34,6 +34,17 @@ const ENDS_OF_WAITS: [&str; 4] = [
     codes::DEADLOCK_DETECTED,
 ];
 
+/// The server's error for a lock timeout does not say that a global transaction may have the lock.
+fn with_advice(error: ErrorResponse) -> ErrorResponse {
+    if error.code() != codes::LOCK_NOT_AVAILABLE {
+        return error;
+    }
+    error.with_hint(
+        "A global transaction keeps its locks until it ends. `accede tx list` shows the open ones, and \
+         `accede tx why XID` says what each waits for.",
+    )
+}
+
 impl<H: Host> Connection<'_, H> {
     pub(super) fn handle_response(&mut self, tag: u8, body: BytesMut) -> Step {
         let sent = self.servers.pipeline.unanswered.front();
@@ -266,8 +277,11 @@ impl<H: Host> Connection<'_, H> {
             Some(Owner::Probe | Owner::Evidence) if !ENDS_OF_WAITS.contains(&error.code()) => {}
             _ if self.batch.has_lock_timeout && error.code() == codes::QUERY_CANCELED => {
                 let message = "the statement has waited for a lock for all of the proxy's \
-                               --lock-wait, which lock_timeout can only shorten; see `accede tx why`";
-                self.report(&ErrorResponse::new(codes::LOCK_NOT_AVAILABLE, message));
+                               --lock-wait, which lock_timeout can only shorten";
+                self.report(&with_advice(ErrorResponse::new(
+                    codes::LOCK_NOT_AVAILABLE,
+                    message,
+                )));
             }
             Some(Owner::Refusal(own)) if error.code() == codes::SYNTAX_ERROR => {
                 let with_table = guard::explain(&error).filter(|_| guard::is_unmarked_write(&own));
@@ -279,9 +293,9 @@ impl<H: Host> Connection<'_, H> {
                     Check::Evidence(evidence) => evidence.added_characters,
                     _ => 0,
                 };
-                self.report(&error.clone().moved_back(added));
+                self.report(&with_advice(error.clone().moved_back(added)));
             }
-            _ => self.report(guard::explain(&error).as_ref().unwrap_or(&error)),
+            _ => self.report(&guard::explain(&error).unwrap_or_else(|| with_advice(error.clone()))),
         }
         if !self.doom_after(&error) && !is_query {
             self.skip(self.servers.pipeline.count_before_sync());
