@@ -10,7 +10,6 @@ pub use accede_writes::lost_writes::Cause;
 use accede_writes::{
     lost_writes::{LostWrites, Verdict},
     repeats::Footprint,
-    uncommitted::Uncommitted,
 };
 
 pub use self::unrepeated::{Repeat, Unrepeated};
@@ -164,15 +163,20 @@ impl Writes {
 
     /// Notes that the changes are known to concern only temporary tables, or nothing at all.
     pub(crate) fn note_nothing_lasting(&mut self) {
-        self.rule.uncommitted = Uncommitted::default();
+        self.rule.uncommitted.forget_writes();
     }
 
     /// Notes SAVEPOINT, or with `is_release` its release.
     pub fn note_savepoint(&mut self, is_release: bool) {
+        self.has_savepoint |= !is_release;
+        self.note_early_savepoint(is_release);
+    }
+
+    /// The same before the transaction has joined its XID.
+    pub(crate) fn note_early_savepoint(&mut self, is_release: bool) {
         if is_release {
             self.rule.uncommitted.note_release();
         } else {
-            self.has_savepoint = true;
             self.rule.uncommitted.note_savepoint();
         }
     }

@@ -8,9 +8,11 @@
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Uncommitted {
     has_changes: bool,
-    /// The open savepoints that were set after the first change.
+    /// The open savepoints that were set before the first change.
+    earlier_savepoints: u32,
+    /// Those that were set after it.
     later_savepoints: u32,
-    /// The innermost savepoint was rolled back, so its release ends no further one.
+    /// The innermost savepoint is a later one that was rolled back, so it no longer counts among those.
     has_rolled_back: bool,
     last_write: LastWrite,
 }
@@ -55,6 +57,16 @@ impl Uncommitted {
         }
     }
 
+    /// Notes that none of the writes so far matters. Its savepoints stay open.
+    pub fn forget_writes(&mut self) {
+        *self = Self {
+            earlier_savepoints: self
+                .earlier_savepoints
+                .saturating_add(self.later_savepoints),
+            ..Self::default()
+        };
+    }
+
     /// Notes a deadlock or a serialization failure.
     pub fn note_conflict(&mut self) {
         self.last_write = LastWrite::Conflicted;
@@ -63,23 +75,36 @@ impl Uncommitted {
     /// Notes SAVEPOINT.
     pub fn note_savepoint(&mut self) {
         self.has_rolled_back = false;
-        self.later_savepoints = self
-            .later_savepoints
-            .saturating_add(self.has_changes.into());
+        let count = if self.has_changes {
+            &mut self.later_savepoints
+        } else {
+            &mut self.earlier_savepoints
+        };
+        *count = count.saturating_add(1);
     }
 
     /// Notes RELEASE SAVEPOINT.
     pub fn note_release(&mut self) {
-        if !std::mem::take(&mut self.has_rolled_back) {
-            self.later_savepoints = self.later_savepoints.saturating_sub(1);
+        if self.has_rolled_back {
+            self.has_rolled_back = false;
+        } else if self.later_savepoints > 0 {
+            self.later_savepoints -= 1;
+        } else {
+            self.earlier_savepoints = self.earlier_savepoints.saturating_sub(1);
         }
     }
 
     /// Notes ROLLBACK TO SAVEPOINT.
     pub fn note_rollback_to_savepoint(&mut self) {
-        self.has_rolled_back = true;
-        self.has_changes &= self.later_savepoints > 0;
-        self.later_savepoints = self.later_savepoints.saturating_sub(1);
+        // Without an outer savepoint, a second rollback can only go to the same one, as in a retry loop.
+        let is_repeated = self.has_rolled_back && self.earlier_savepoints == 0;
+        if self.later_savepoints > 0 {
+            self.later_savepoints -= 1;
+            self.has_rolled_back = true;
+        } else if !is_repeated {
+            self.has_changes = false;
+            self.has_rolled_back = false;
+        }
     }
 
     /// Judges a rollback at this point.
@@ -114,6 +139,10 @@ mod tests {
             ("set write release set write undo", Discards),
             ("set write set write release undo", Harmless),
             ("set write set write undo undo", Harmless),
+            ("write set write undo write undo", Discards),
+            ("set undo release write set undo undo undo", Discards),
+            ("set write undo write undo", Harmless),
+            ("write undo", Harmless),
             ("set write set write undo release undo release", Harmless),
         ] {
             let mut changes = Uncommitted::default();

@@ -17,6 +17,8 @@ pub(crate) const ROLLBACKS: &[(&[&str], Verdict)] = &[
     (&["BEGIN", TAKE, "ROLLBACK"], RollsBack),
     (&["BEGIN", TAKE, "ROLLBACK", TAKE], RollsBack),
     (&["BEGIN", TAKE, "SAVEPOINT a", TAKE, "ROLLBACK TO a", "ROLLBACK"], RollsBack),
+    (&["BEGIN", TAKE, "SAVEPOINT a", TAKE, "ROLLBACK TO a", TAKE, "ROLLBACK TO a", "ROLLBACK"], RollsBack),
+    (&["BEGIN", "SAVEPOINT a", TAKE, "SAVEPOINT b", TAKE, "ROLLBACK TO b", "ROLLBACK TO a", "ROLLBACK"], Commits),
     (&["BEGIN", "SAVEPOINT a", TAKE, "RELEASE SAVEPOINT a", "ROLLBACK"], RollsBack),
     (&["BEGIN", TAKE, MISS, "ROLLBACK"], RollsBack),
     (&["BEGIN", TAKE, MISS, "ROLLBACK", "BEGIN", TAKE, "COMMIT"], Commits),

@@ -128,6 +128,12 @@ pub(super) struct Local {
 impl Local {
     /// Records a control statement that has succeeded.
     pub(super) fn apply(&mut self, sql: &Arc<Sql>) {
+        let is_release = matches!(sql.kind, Kind::Release(_));
+        if (is_release || matches!(sql.kind, Kind::Savepoint(_)))
+            && !matches!(self.place, Some(Place::Held(_)))
+        {
+            self.writes.note_early_savepoint(is_release);
+        }
         match &sql.kind {
             Kind::Begin(modes) => {
                 self.status = Status::Open;
