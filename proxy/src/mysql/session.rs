@@ -60,6 +60,8 @@ pub(super) struct Session<'a> {
     remnants: Remnants,
     /// The open transaction may have written outside a branch.
     has_plain_work: bool,
+    /// The open transaction may have a savepoint, under any value of `accede.xid`.
+    has_savepoint: bool,
     /// Why the transaction was rolled back, if the client was told only of a failed statement. What
     /// it sends next must not commit without the rest, so it fails until the client's own ROLLBACK.
     aborted: Option<Error>,
@@ -93,6 +95,7 @@ impl<'a> Session<'a> {
             database: None,
             remnants: Remnants::default(),
             has_plain_work: false,
+            has_savepoint: false,
             aborted: None,
             writes: Writes::default(),
             is_writing: false,

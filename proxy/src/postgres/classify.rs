@@ -126,8 +126,8 @@ fn read(sql: &[u8], mode: Mode) -> (Statement, bool) {
 /// Whether a query calls a function that may write. Pools call `pg_advisory_unlock_all` when they reset a session.
 fn may_call_writer(statement: &Scanned<'_>) -> bool {
     let is_unknown = |name: &String| {
-        !name.starts_with("pg_")
-            && name != "set_config"
+        !["pg_", "current_"].iter().any(|it| name.starts_with(it))
+            && !Token::Word(name).is("set_config version")
             && !Token::Word(name).is(statements::BEFORE_PARENTHESIS)
     };
     statement.tokens().is(0, WORK) && statement.reader.body.calls.iter().any(is_unknown)

@@ -168,17 +168,17 @@ impl Writes {
 
     /// Notes SAVEPOINT, or with `is_release` its release.
     pub fn note_savepoint(&mut self, is_release: bool) {
-        self.has_savepoint |= !is_release;
-        self.note_early_savepoint(is_release);
-    }
-
-    /// The same before the transaction has joined its XID.
-    pub(crate) fn note_early_savepoint(&mut self, is_release: bool) {
         if is_release {
             self.rule.uncommitted.note_release();
         } else {
+            self.has_savepoint = true;
             self.rule.uncommitted.note_savepoint();
         }
+    }
+
+    /// Notes a savepoint from before the transaction has joined its XID.
+    pub fn note_early_savepoint(&mut self) {
+        self.rule.uncommitted.note_savepoint();
     }
 
     /// Whether it has set a savepoint, with which the client may yet handle a failure.

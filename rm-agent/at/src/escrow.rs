@@ -138,6 +138,17 @@ fn is_clock(value: &Expr) -> bool {
     matches!(value, Expr::Function(call) if CLOCKS.contains(&&*call.name.to_string().to_lowercase()))
 }
 
+fn contains(expr: &Expr, is_wanted: impl Fn(&Expr) -> bool) -> bool {
+    let visit = |part: &Expr| {
+        if is_wanted(part) {
+            ControlFlow::Break(())
+        } else {
+            ControlFlow::Continue(())
+        }
+    };
+    visit_expressions(expr, visit).is_break()
+}
+
 struct DeltaReader {
     identifier: fn(&Ident) -> String,
 }
@@ -256,13 +267,11 @@ impl DeltaReader {
 
     /// Whether a function or a cast may get the whole row. Elsewhere, its name is more likely that of a column.
     fn passes_row(&self, condition: &Expr, row: &str) -> bool {
-        let visit = |expr: &Expr| match expr {
-            Expr::Function(_) | Expr::Cast { .. } if self.columns_of(expr).contains(row) => {
-                ControlFlow::Break(())
-            }
-            _ => ControlFlow::Continue(()),
-        };
-        visit_expressions(condition, visit).is_break()
+        let is_row =
+            |expr: &Expr| matches!(expr, Expr::Identifier(name) if (self.identifier)(name) == row);
+        contains(condition, |expr| {
+            matches!(expr, Expr::Function(_) | Expr::Cast { .. }) && contains(expr, is_row)
+        })
     }
 
     fn column_of(&self, expr: &Expr) -> Option<String> {

@@ -28,6 +28,10 @@ fn constant(name: &str) -> String {
     format!("_utf8mb4 {}", hex(name.as_bytes()))
 }
 
+/// The definitions of the routines of a type, which must follow.
+const ROUTINES: &str = "SELECT 'reads', CAST(ROUTINE_DEFINITION AS BINARY), NULL, NULL \
+    FROM information_schema.ROUTINES WHERE ROUTINE_SCHEMA = DATABASE() AND ROUTINE_TYPE =";
+
 impl SearchSql<MySql> for Sql {
     fn catalog_query(&self, name: &Name, _: Option<&str>) -> String {
         match name {
@@ -42,9 +46,13 @@ impl SearchSql<MySql> for Sql {
             Name::Cascades(name) => {
                 include_str!("searches/cascades.sql").replace("$name", &constant(name))
             }
+            Name::Routine(name) if name.is_empty() => format!("{ROUTINES} 'FUNCTION' LIMIT 1"),
             Name::Routine(name) => format!(
-                "SELECT 'reads', CAST(ROUTINE_DEFINITION AS BINARY), NULL, NULL FROM information_schema.ROUTINES \
-                 WHERE ROUTINE_SCHEMA = DATABASE() AND ROUTINE_NAME = {}",
+                "{ROUTINES} 'FUNCTION' AND ROUTINE_NAME = {}",
+                constant(name)
+            ),
+            Name::Procedure(name) => format!(
+                "{ROUTINES} 'PROCEDURE' AND ROUTINE_NAME = {}",
                 constant(name)
             ),
         }

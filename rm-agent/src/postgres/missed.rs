@@ -56,10 +56,10 @@ pub(super) fn constraint_failure(error: &sqlx::Error) -> Option<ConstraintFailur
     }
 }
 
-/// Whether the database has rejected a lookup. A cancel request, a shutdown or a lack of resources says
-/// nothing about its rows.
+/// Whether the database has rejected a lookup. A cancel request, a lock timeout, a shutdown or a lack of
+/// resources says nothing about its rows.
 fn is_caused_by_query(error: &sqlx::Error) -> bool {
-    const INTERRUPTIONS: [&str; 4] = ["08", "53", "57", "58"];
+    const INTERRUPTIONS: [&str; 5] = ["08", "53", codes::LOCK_NOT_AVAILABLE, "57", "58"];
     sql_state(error)
         .is_some_and(|state| !INTERRUPTIONS.iter().any(|class| state.starts_with(class)))
 }
@@ -235,9 +235,6 @@ impl AtConnection {
         let found = timeout(limits::LOCK_WAIT, self.pool.phase_two().fetch_all(named));
         let found = match found.await.map_err(|_| is_locked())? {
             Ok(found) => found,
-            Err(error) if sql_state(&error).as_deref() == Some(codes::LOCK_NOT_AVAILABLE) => {
-                return Err(is_locked());
-            }
             Err(error) if is_caused_by_query(&error) => {
                 tracing::debug!(%error, query = &*query, "cannot determine the rows that a statement names");
                 return Ok(Vec::new());

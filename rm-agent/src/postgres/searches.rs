@@ -55,7 +55,7 @@ impl SearchSql<Postgres> for Sql {
             Name::Cascades(name) => {
                 include_str!("searches/cascades.sql").replacen("$name", &given(Some(name)), 1)
             }
-            Name::Routine(name) => {
+            Name::Routine(name) | Name::Procedure(name) => {
                 include_str!("searches/routine.sql").replacen("$name", &given(Some(name)), 1)
             }
         }

@@ -35,7 +35,7 @@ impl SearchSql<Sqlite> for Sql {
             Name::Relation(table) => about(include_str!("searches/relation.sql"), &table.name),
             Name::Cascades(table) => about(include_str!("searches/cascades.sql"), table),
             // SQLite stores no routines, but a virtual table can be called.
-            Name::Routine(name) => about(
+            Name::Routine(name) | Name::Procedure(name) => about(
                 "SELECT 'reads', NULL, NULL, NULL FROM main.sqlite_schema \
                  WHERE type = 'table' AND rootpage = 0 AND name = $name COLLATE NOCASE",
                 name,

@@ -8,11 +8,13 @@
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Uncommitted {
     has_changes: bool,
-    /// The open savepoints that were set before the first change.
-    earlier_savepoints: u32,
-    /// Those that were set after it.
+    /// A savepoint was set before the first change, so a rollback to it may undo them all.
+    has_earlier_savepoint: bool,
+    /// One was set after it, even if that has ended since.
+    has_later_savepoint: bool,
+    /// How many of the later ones are open.
     later_savepoints: u32,
-    /// The innermost savepoint is a later one that was rolled back, so it no longer counts among those.
+    /// The innermost savepoint was rolled back, so its release ends no further one.
     has_rolled_back: bool,
     last_write: LastWrite,
 }
@@ -57,12 +59,10 @@ impl Uncommitted {
         }
     }
 
-    /// Notes that none of the writes so far matters. Its savepoints stay open.
+    /// Notes that none of the writes so far matters. Its savepoints stay.
     pub fn forget_writes(&mut self) {
         *self = Self {
-            earlier_savepoints: self
-                .earlier_savepoints
-                .saturating_add(self.later_savepoints),
+            has_earlier_savepoint: self.has_earlier_savepoint || self.has_later_savepoint,
             ..Self::default()
         };
     }
@@ -75,36 +75,28 @@ impl Uncommitted {
     /// Notes SAVEPOINT.
     pub fn note_savepoint(&mut self) {
         self.has_rolled_back = false;
-        let count = if self.has_changes {
-            &mut self.later_savepoints
+        if self.has_changes {
+            self.has_later_savepoint = true;
+            self.later_savepoints = self.later_savepoints.saturating_add(1);
         } else {
-            &mut self.earlier_savepoints
-        };
-        *count = count.saturating_add(1);
+            self.has_earlier_savepoint = true;
+        }
     }
 
     /// Notes RELEASE SAVEPOINT.
     pub fn note_release(&mut self) {
-        if self.has_rolled_back {
-            self.has_rolled_back = false;
-        } else if self.later_savepoints > 0 {
-            self.later_savepoints -= 1;
-        } else {
-            self.earlier_savepoints = self.earlier_savepoints.saturating_sub(1);
+        if !std::mem::take(&mut self.has_rolled_back) {
+            self.later_savepoints = self.later_savepoints.saturating_sub(1);
         }
     }
 
     /// Notes ROLLBACK TO SAVEPOINT.
     pub fn note_rollback_to_savepoint(&mut self) {
-        // Without an outer savepoint, a second rollback can only go to the same one, as in a retry loop.
-        let is_repeated = self.has_rolled_back && self.earlier_savepoints == 0;
-        if self.later_savepoints > 0 {
-            self.later_savepoints -= 1;
-            self.has_rolled_back = true;
-        } else if !is_repeated {
-            self.has_changes = false;
-            self.has_rolled_back = false;
-        }
+        // A retry loop rolls back to the same savepoint again.
+        let has_only_later_ones = self.has_later_savepoint && !self.has_earlier_savepoint;
+        self.has_rolled_back = true;
+        self.has_changes &= self.later_savepoints > 0 || has_only_later_ones;
+        self.later_savepoints = self.later_savepoints.saturating_sub(1);
     }
 
     /// Judges a rollback at this point.
@@ -140,7 +132,11 @@ mod tests {
             ("set write set write release undo", Harmless),
             ("set write set write undo undo", Harmless),
             ("write set write undo write undo", Discards),
-            ("set undo release write set undo undo undo", Discards),
+            ("write set undo set write release undo", Discards),
+            (
+                "set write set undo set release release set undo undo",
+                Harmless,
+            ),
             ("set write undo write undo", Harmless),
             ("write undo", Harmless),
             ("set write set write undo release undo release", Harmless),

@@ -401,6 +401,9 @@ impl Session<'_> {
         if self.aborted.is_none() {
             self.judge(Writes::end).await;
         }
+        if self.has_savepoint {
+            self.writes.note_early_savepoint();
+        }
         if let Served::Many(_) = self.shared.served {
             self.forget_settings();
         }

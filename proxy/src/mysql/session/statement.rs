@@ -189,6 +189,16 @@ impl Session<'_> {
             && sql.strip_suffix(b";").unwrap_or(sql).contains(&b';')
     }
 
+    /// Precedes each statement.
+    fn note_kind(&mut self, kind: &Kind, sql: &[u8]) {
+        self.note_isolation(kind, sql);
+        match kind {
+            Kind::Savepoint => self.has_savepoint = true,
+            Kind::Begin | Kind::Commit { .. } | Kind::Rollback => self.has_savepoint = false,
+            _ => {}
+        }
+    }
+
     /// Relays a text that need not be understood, and notes what it may have changed.
     async fn unchecked(&mut self, request: &mut Request) -> Result<(), Failure> {
         let (sql, word) = (&request.sql, first_word(&request.sql));
@@ -225,7 +235,7 @@ impl Session<'_> {
         }
         let had_plain_work = self.has_plain_work;
         for kind in &kinds {
-            self.note_isolation(kind, sql);
+            self.note_kind(kind, sql);
             match kind {
                 Kind::Write => self.has_plain_work = true,
                 Kind::Begin | Kind::Commit { .. } | Kind::Rollback => self.has_plain_work = false,
@@ -389,7 +399,7 @@ impl Session<'_> {
     ) -> Result<bool, Failure> {
         let text = &sql[piece.start..piece.span.end];
         self.is_writing = piece.kind == Kind::Write;
-        self.note_isolation(&piece.kind, text.as_bytes());
+        self.note_kind(&piece.kind, text.as_bytes());
         match piece.kind {
             Kind::Rollback => self.judge(Writes::end).await,
             _ if self.aborted.is_some() => {}

@@ -49,11 +49,10 @@ const BUILT_IN: &str = "select from join on using where having by and or not in 
 
 /// The conditions of PL/pgSQL by which a routine expects a duplicate key. `OTHERS` is left out, because it
 /// mostly surrounds the INSERT of an audit or an error log, whose writers must not wait for each other.
-const DUPLICATE_HANDLERS: [&str; 4] = [
+const DUPLICATE_HANDLERS: [&str; 3] = [
     "unique_violation",
     "exclusion_violation",
     "integrity_constraint_violation",
-    "sqlstate",
 ];
 
 /// The length up to which the values of an INSERT are looked at.
@@ -77,6 +76,8 @@ pub struct Mentions {
     pub updated: BTreeSet<String>,
     /// The words that may be routines of the application.
     pub called: BTreeSet<String>,
+    /// Those that follow CALL on MySQL, where a procedure and a function can share a name.
+    pub procedures: BTreeSet<String>,
     /// It may search any table.
     pub is_opaque: bool,
     /// The columns that a trigger may set in its row. The empty name stands for all.
@@ -91,7 +92,7 @@ impl Mentions {
         };
         let mut places = text.searched_places();
         // A routine that catches a duplicate key learns which rows exist.
-        if text.has_pair(&["when", "or"], &DUPLICATE_HANDLERS) {
+        if text.has_pair(&["when", "or"], &DUPLICATE_HANDLERS) || body.contains("'23505'") {
             places.extend(text.writes().into_iter().map(|(place, _)| place));
         }
         let mut mentions = text.mentions(places.into_iter());
@@ -354,6 +355,8 @@ impl Text<'_> {
                 _ if self.is_symbol(verb + 1, '(') || self.is(verb + 1, &["set"]) => return None,
                 "insert" if is_upsert => &[Insert, Update],
                 "insert" => &[Insert],
+                // Elsewhere, these are ordinary names.
+                "copy" | "merge" if self.syntax != Syntax::Postgres => return None,
                 "copy" if self.find(verb, &["from"]).is_some() => &[Insert],
                 "replace" => &[Insert, Delete],
                 "update" if !follows(&["for", "key", "do"]) => &[Update],
@@ -383,15 +386,25 @@ impl Text<'_> {
                 .iter()
                 .filter_map(move |event| Some((name.clone()?, *event)))
         });
+        let is_procedure = |&index: &usize| {
+            self.syntax == Syntax::MySql
+                && self.is(self.name_start(index).wrapping_sub(1), &["call"])
+        };
+        let (procedures, called) = self.indexes().filter(is_call).partition(is_procedure);
+        let names = |places: Vec<usize>| {
+            places
+                .into_iter()
+                .filter_map(|it| self.object_name(it))
+                .collect()
+        };
         Mentions {
             searched: searched
                 .filter_map(|place| self.table_name(place))
                 .collect(),
             written: written.collect(),
             updated: self.updated_columns(),
-            called: (self.indexes().filter(is_call))
-                .filter_map(|index| self.object_name(index))
-                .collect(),
+            called: names(called),
+            procedures: names(procedures),
             ..Mentions::default()
         }
     }

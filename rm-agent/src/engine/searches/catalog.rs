@@ -32,7 +32,10 @@ use crate::{
 pub(crate) enum Name {
     /// A table or a view. Without a schema, it stands for all of its namesakes.
     Relation(TableName),
+    /// On MySQL, only a function. The empty name then stands for any.
     Routine(String),
+    /// A procedure on MySQL.
+    Procedure(String),
     /// The actions of the foreign keys that refer to the tables with this name.
     Cascades(String),
 }
@@ -144,6 +147,16 @@ impl Object {
 }
 
 impl<DB: Dialect> AtPool<DB> {
+    /// Whether a database on MySQL may have stored functions.
+    pub(crate) async fn has_functions(&self) -> bool {
+        let key = (None, Name::Routine(String::new()));
+        let object = match self.searches().objects.peek(&key) {
+            Some(object) => object,
+            None => self.read_object(key).await,
+        };
+        !object.reads.is_empty()
+    }
+
     /// Reads and caches what a name stands for. If that fails, it may stand for anything.
     pub(super) async fn read_object(&self, (role, name): (Role, Name)) -> Arc<Object> {
         // Row locks make the readers of these wait, and a conflict there costs only a local transaction.

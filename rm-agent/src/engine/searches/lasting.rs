@@ -57,7 +57,7 @@ pub(super) fn effects(search: &Search, objects: &Objects) -> Vec<(String, &'stat
             // Of several effects, "NOTIFY" sorts first. XA relies on that.
             Some((routine.clone(), called.iter().filter_map(own_effect).min()?))
         }
-        Name::Relation(_) | Name::Cascades(_) => None,
+        Name::Relation(_) | Name::Procedure(_) | Name::Cascades(_) => None,
     };
     let outermost = reached(own, objects, |name| matches!(name, Name::Routine(_)));
     outermost.into_iter().filter_map(with_effect).collect()

@@ -99,8 +99,8 @@ impl Plan {
         !self.search.takes_locks && (!self.writes() || self.searches_everything())
     }
 
-    /// The names that a query's routines write, also from behind a view, and whether each is known to be a
-    /// permanent table of this server.
+    /// The names that a query's routines write, also from behind a view, and whether each is a
+    /// permanent table of this database, and no view, temporary table or foreign table.
     pub(crate) fn hidden_writes(&self) -> impl Iterator<Item = (&str, bool)> {
         let is_query = self.search.mentions.written.is_empty();
         let events = self.events.iter().filter(move |_| is_query);
@@ -160,7 +160,9 @@ impl Reach {
             reach.has_effects |= mentions.has_effects();
             reach.has_hidden_effects |= mentions.has_effects() && !is_own_text;
             let searched = mentions.searched.iter().cloned().map(Name::Relation);
-            for name in searched.chain(mentions.called.iter().cloned().map(Name::Routine)) {
+            let called = mentions.called.iter().cloned().map(Name::Routine);
+            let procedures = mentions.procedures.iter().cloned().map(Name::Procedure);
+            for name in searched.chain(called).chain(procedures) {
                 if let Some(object) = reach.object(objects, name) {
                     reach.whole.extend(object.recorded_as.iter().cloned());
                     pending.extend(object.reads.iter().filter(|it| follow(it)));

@@ -103,7 +103,8 @@ impl Searches {
     }
 }
 
-/// PostgreSQL tells whether a transaction has written, unless that was to a foreign table. MySQL does not.
+/// PostgreSQL tells whether a transaction has written, unless that was to a foreign table, which a view may
+/// hide too. MySQL does not tell.
 fn has_unseen_effects(plan: &Plan, syntax: Syntax) -> bool {
     let notifies = (plan.lasting_effects.iter()).any(|(_, used)| *used == "NOTIFY");
     let is_unseen = |(_, is_table): (&str, bool)| !is_table || syntax == Syntax::MySql;

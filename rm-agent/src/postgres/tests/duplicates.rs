@@ -154,5 +154,5 @@ async fn insert_does_not_skip_a_row_whose_lookup_meets_the_lock_timeout() {
     };
     let (result, ()) = tokio::join!(insert, f.execute("BEGIN; LOCK request; COMMIT"));
     let error = result.expect_err("the row may be undecided");
-    assert!(error.to_string().contains("no other session"), "{error}");
+    assert!(error.to_string().contains("lock timeout"), "{error}");
 }

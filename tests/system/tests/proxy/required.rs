@@ -14,7 +14,7 @@ pub(crate) async fn refuses_only_lost_writes(f: &Fixture, proxy: &Proxy) -> Resu
     let function =
         format!("CREATE OR REPLACE FUNCTION take() RETURNS void LANGUAGE sql AS '{TAKE}'");
     f.client().await?.ok(&[&function]).await?;
-    let reset = "RESET ALL; SELECT pg_advisory_unlock_all(); SELECT count(*) FROM stock";
+    let reset = "RESET ALL; SELECT pg_advisory_unlock_all(); SELECT count(*), version(), current_schema() FROM stock";
     client.ok(&["VACUUM stock", "DISCARD ALL", reset]).await?;
     let (block, procedure) = (
         format!("BEGIN; {TAKE}; COMMIT"),

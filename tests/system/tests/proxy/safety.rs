@@ -30,6 +30,16 @@ pub(crate) const ROLLBACKS: &[(&[&str], Verdict)] = &[
     (&["BEGIN", TAKE, "COMMIT", "ROLLBACK"], Commits),
 ];
 
+/// They follow the XID, which follows `BEGIN` and `SAVEPOINT a`. The global transaction commits.
+pub(crate) const UNDO_TO_EARLY_SAVEPOINT: &[&str] = &[
+    TAKE,
+    "SAVEPOINT b",
+    TAKE,
+    "ROLLBACK TO b",
+    "ROLLBACK TO a",
+    "ROLLBACK",
+];
+
 const CONFLICT: &str = "DO $$ BEGIN RAISE serialization_failure; END $$";
 
 #[rustfmt::skip]
@@ -94,6 +104,11 @@ async fn unmarked_and_discarded_writes_are_refused_in_every_mode() -> Result<()>
             let checked = verdict.check(&f, xid).await;
             checked.with_context(|| format!("{mode}: {statements:?}"))?;
         }
+        let (xid, mut client) = (f.begin().await?, proxy.marked_client().await?);
+        client.ok(&["BEGIN", "SAVEPOINT a"]).await?;
+        client.set(xid).await?;
+        client.ok(UNDO_TO_EARLY_SAVEPOINT).await?;
+        Commits.check(&f, xid).await.context(mode)?;
     }
     Ok(())
 }

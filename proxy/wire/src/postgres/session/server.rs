@@ -239,10 +239,8 @@ impl<R: Rules> Session<R> {
         if tag == ERROR_RESPONSE {
             self.note_error(&ErrorResponse::read(body));
         }
-        if matches!(body, b"SAVEPOINT\0" | b"RELEASE\0") && self.transaction.joined.xid().is_none()
-        {
-            let is_release = body == b"RELEASE\0";
-            self.transaction.writes.note_early_savepoint(is_release);
+        if body == b"SAVEPOINT\0" && self.transaction.joined.xid().is_none() {
+            self.transaction.writes.note_early_savepoint();
         }
         if !self.is_checked() {
             return;

@@ -7,7 +7,7 @@ use super::{Client, Fixture, TAKE};
 use crate::{
     fixture::ALLOW_UNMARKED,
     losses::{EVERYWHERE, Verdict},
-    safety::ROLLBACKS,
+    safety::{ROLLBACKS, UNDO_TO_EARLY_SAVEPOINT},
 };
 
 #[tokio::test]
@@ -91,7 +91,11 @@ async fn unmarked_and_discarded_writes_are_refused() -> Result<()> {
         let checked = verdict.check(&f, xid).await;
         checked.with_context(|| format!("{statements:?}"))?;
     }
-    Ok(())
+    let xid = f.begin().await?;
+    let set = format!("SET accede.xid = '{xid}'");
+    job.ok(&["BEGIN", "SAVEPOINT a", &set]).await?;
+    job.ok(UNDO_TO_EARLY_SAVEPOINT).await?;
+    Verdict::Commits.check(&f, xid).await
 }
 
 #[tokio::test]
@@ -104,6 +108,9 @@ async fn unmarked_query_is_refused_if_its_function_writes() -> Result<()> {
         "CREATE FUNCTION outer_take() RETURNS int MODIFIES SQL DATA RETURN take()",
         "CREATE VIEW taken AS SELECT take() AS one",
         "CREATE FUNCTION total() RETURNS int READS SQL DATA RETURN (SELECT sum(count) FROM stock)",
+        "CREATE PROCEDURE log() DELETE FROM stock",
+        "CREATE FUNCTION copied() RETURNS int READS SQL DATA
+         RETURN (SELECT count AS copy FROM stock WHERE product = 1)",
         "CREATE FUNCTION draft() RETURNS int MODIFIES SQL DATA
          BEGIN CREATE TEMPORARY TABLE scratch (a int); INSERT INTO scratch VALUES (1); RETURN 1; END",
     ];
@@ -120,7 +127,7 @@ async fn unmarked_query_is_refused_if_its_function_writes() -> Result<()> {
     }
     assert_eq!(f.count().await?, "100");
     let reads = [
-        "SELECT total(), draft(), replace('a', 'a', 'b')",
+        "SELECT total(), draft(), copied(), log(2), replace('a', 'a', 'b')",
         "SELECT count FROM stock FOR UPDATE",
     ];
     client.ok(&reads).await?;

@@ -128,12 +128,6 @@ pub(super) struct Local {
 impl Local {
     /// Records a control statement that has succeeded.
     pub(super) fn apply(&mut self, sql: &Arc<Sql>) {
-        let is_release = matches!(sql.kind, Kind::Release(_));
-        if (is_release || matches!(sql.kind, Kind::Savepoint(_)))
-            && !matches!(self.place, Some(Place::Held(_)))
-        {
-            self.writes.note_early_savepoint(is_release);
-        }
         match &sql.kind {
             Kind::Begin(modes) => {
                 self.status = Status::Open;
@@ -150,7 +144,12 @@ impl Local {
                     ..Self::default()
                 };
             }
-            Kind::Savepoint(_) => self.savepoints.push(Arc::clone(sql)),
+            Kind::Savepoint(_) => {
+                self.savepoints.push(Arc::clone(sql));
+                if !matches!(self.place, Some(Place::Held(_))) {
+                    self.writes.note_early_savepoint();
+                }
+            }
             Kind::Release(name) => {
                 let kept = self.savepoint(name).unwrap_or(self.savepoints.len());
                 self.savepoints.truncate(kept);
