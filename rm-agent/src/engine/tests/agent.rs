@@ -24,13 +24,13 @@ pub(crate) async fn serve<DB: TestDatabase>(url: &str, coordinator: &Coordinator
     agent.start().await.expect("starts")
 }
 
-/// Returns the agent's next request. Skips reports of blocked branches, because on a busy machine
-/// any statement may be slow.
+/// Returns the agent's next request. Skips reports of blocked branches and the sweeper's questions,
+/// because on a busy machine any statement may be slow.
 async fn next(connection: &mut Connection) -> (u64, RequestBody) {
     loop {
         let request = connection.next().await;
         match request.body.expect("the request has a body") {
-            RequestBody::Blocked(_) => {}
+            RequestBody::Blocked(_) | RequestBody::AskEnded(_) => {}
             request_body => return (request.tag, request_body),
         }
     }

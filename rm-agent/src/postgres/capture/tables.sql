@@ -137,9 +137,8 @@ BEGIN
   -- It needs a function, because a condition cannot see the whole row if it has generated columns.
   PERFORM accede_capture.claim(name, 'zz_accede_capture_attempt');
   EXECUTE format($sql$
-    CREATE OR REPLACE TRIGGER zz_accede_capture_attempt BEFORE INSERT ON %1$s FOR EACH ROW
-    WHEN (current_setting('accede.started', true) NOT IN ('', 'library')) EXECUTE FUNCTION %2$s();
-    ALTER TABLE %1$s ENABLE ALWAYS TRIGGER zz_accede_capture_attempt $sql$, name, recorder);
+    CREATE OR REPLACE TRIGGER zz_accede_capture_attempt BEFORE INSERT ON %s FOR EACH ROW
+    WHEN (current_setting('accede.started', true) NOT IN ('', 'library')) EXECUTE FUNCTION %s() $sql$, name, recorder);
   -- Each statement pays for parsing a condition, so only those that gain from it get the shortcut.
   FOR event, places, images IN VALUES
     ('insert', NULL, 'NULL, record_send(NEW.*)'),
