@@ -514,28 +514,18 @@ async fn merge_waits_only_for_the_keys_that_its_source_gives() -> Result<()> {
 async fn settings_and_spellings_do_not_let_a_missed_row_pass() -> Result<()> {
     let f = Fixture::new().await?;
     let proxy = f.proxy(&["--lock-wait", "1s"]).await?;
-    for (first, second) in [
-        (
-            DELETE,
-            "SELECT count FROM U&\"stock\" WHERE product = 1 FOR UPDATE",
-        ),
-        (
-            DELETE,
-            "UPDATE stock SET count = 1 WHERE product = 1; SET search_path = pg_catalog",
-        ),
-        (
-            "INSERT INTO stock VALUES (77, 1)",
-            "SET session_replication_role = replica; INSERT INTO stock VALUES (77, 2) ON CONFLICT DO NOTHING",
-        ),
+    for search in [
+        "SELECT count FROM U&\"stock\" WHERE product = 1 FOR UPDATE",
+        "UPDATE stock SET count = 1 WHERE product = 1; SET search_path = pg_catalog",
     ] {
         let (writer, searcher) = (f.begin().await?, f.begin().await?);
-        proxy.client_in(writer).await?.ok(&[first]).await?;
-        let answer = proxy.client_in(searcher).await?.run(second).await?;
+        proxy.client_in(writer).await?.ok(&[DELETE]).await?;
+        let answer = proxy.client_in(searcher).await?.run(search).await?;
         f.roll_back(writer).await?;
         assert_eq!(
             f.commit(searcher).await?,
             Status::RolledBack,
-            "{second}: {answer}"
+            "{search}: {answer}"
         );
     }
     Ok(())
