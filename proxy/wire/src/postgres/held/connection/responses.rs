@@ -34,16 +34,9 @@ const ENDS_OF_WAITS: [&str; 4] = [
     codes::DEADLOCK_DETECTED,
 ];
 
-/// The server's error for a lock timeout does not say that a global transaction may have the lock.
-fn with_advice(error: ErrorResponse) -> ErrorResponse {
-    if error.code() != codes::LOCK_NOT_AVAILABLE {
-        return error;
-    }
-    error.with_hint(
-        "A global transaction keeps its locks until it ends. `accede tx list` shows the open ones, and \
-         `accede tx why XID` says what each waits for.",
-    )
-}
+/// The hint for a lock timeout on a held session. Ordinary work gets the server's errors unchanged.
+const LOCK_HINT: &str = "A global transaction keeps its locks until it ends. `accede tx list` shows the \
+    open ones, and `accede tx why XID` says what each waits for.";
 
 impl<H: Host> Connection<'_, H> {
     pub(super) fn handle_response(&mut self, tag: u8, body: BytesMut) -> Step {
@@ -278,10 +271,9 @@ impl<H: Host> Connection<'_, H> {
             _ if self.batch.has_lock_timeout && error.code() == codes::QUERY_CANCELED => {
                 let message = "the statement has waited for a lock for all of the proxy's \
                                --lock-wait, which lock_timeout can only shorten";
-                self.report(&with_advice(ErrorResponse::new(
-                    codes::LOCK_NOT_AVAILABLE,
-                    message,
-                )));
+                self.report(
+                    &ErrorResponse::new(codes::LOCK_NOT_AVAILABLE, message).with_hint(LOCK_HINT),
+                );
             }
             Some(Owner::Refusal(own)) if error.code() == codes::SYNTAX_ERROR => {
                 let with_table = guard::explain(&error).filter(|_| guard::is_unmarked_write(&own));
@@ -293,9 +285,14 @@ impl<H: Host> Connection<'_, H> {
                     Check::Evidence(evidence) => evidence.added_characters,
                     _ => 0,
                 };
-                self.report(&with_advice(error.clone().moved_back(added)));
+                self.report(&error.clone().moved_back(added));
             }
-            _ => self.report(&guard::explain(&error).unwrap_or_else(|| with_advice(error.clone()))),
+            _ if error.code() == codes::LOCK_NOT_AVAILABLE
+                && matches!(self.servers.current, Place::Held(_)) =>
+            {
+                self.report(&error.clone().with_hint(LOCK_HINT));
+            }
+            _ => self.report(guard::explain(&error).as_ref().unwrap_or(&error)),
         }
         if !self.doom_after(&error) && !is_query {
             self.skip(self.servers.pipeline.count_before_sync());
