@@ -122,12 +122,14 @@ async fn client(shop: &Shop, lock: &Mutex<u32>, seed: u64, number: i64) -> Resul
         sleep(Duration::from_millis(random.random_range(0..30))).await;
         // A second statement may meet a row whose writer has ended after the first.
         let keeps_snapshot = shop.server.keeps_snapshot(request.style);
+        // A write may also meet a row whose undecided change does not matter to its search, and must then give
+        // way to the undo.
+        let is_expected = |error: &sqlx::Error| {
+            is_retryable(error)
+                && (keeps_snapshot || error.to_string().contains("HolderRollingBack"))
+        };
         ensure!(
-            was_slow
-                || results
-                    .as_ref()
-                    .err()
-                    .is_none_or(|error| keeps_snapshot && is_retryable(error)),
+            was_slow || results.as_ref().err().is_none_or(is_expected),
             "seed {seed}, {request:?} on {route:?}: {results:?}"
         );
         match results.ok().filter(|_| !random.random_bool(0.3)) {

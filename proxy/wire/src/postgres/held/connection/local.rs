@@ -144,12 +144,7 @@ impl Local {
                     ..Self::default()
                 };
             }
-            Kind::Savepoint(_) => {
-                self.savepoints.push(Arc::clone(sql));
-                if !matches!(self.place, Some(Place::Held(_))) {
-                    self.writes.note_early_savepoint();
-                }
-            }
+            Kind::Savepoint(_) => self.savepoints.push(Arc::clone(sql)),
             Kind::Release(name) => {
                 let kept = self.savepoint(name).unwrap_or(self.savepoints.len());
                 self.savepoints.truncate(kept);
