@@ -15,6 +15,10 @@ impl<H: Host> Connection<'_, H> {
             if let Some(branch) = self.servers.branch() {
                 branch.losses.note_statement(&sql.text);
             }
+            // They may be older than the XID.
+            if !self.local.savepoints.is_empty() && !self.local.writes.has_written() {
+                self.local.writes.note_early_savepoint();
+            }
             if sql.is_write() {
                 let target = target::of(&sql.text);
                 self.local.writes.expect_target(target);
