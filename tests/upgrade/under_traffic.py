@@ -43,7 +43,8 @@ class System:
         self.databases = {mode: _create_database(f"{name}_{mode}") for mode in MODES}
 
     def start_release(self, mark: str | None) -> None:
-        self._update_databases(OLD_BINARY)
+        for mode in MODES:
+            self._update_database(OLD_BINARY, mode)
         self._start_coordinator(OLD_BINARY)
         for mode in MODES:
             self._start_proxy(OLD_BINARY, mode)
@@ -53,6 +54,11 @@ class System:
     def upgrade_coordinator_and_databases(self) -> None:
         """Steps 1 to 4."""
         self._succeed(NEW_BINARY, "check-config", *self._settings)
+        # The check stops at the release's capture, so that database takes steps 3 and 4 first.
+        stopped = self._run(NEW_BINARY, "schema", "check", self.databases["at"], "--proxy")
+        assert "accede schema capture" in stopped.stderr, stopped
+        self._update_database(NEW_BINARY, "at")
+        self.traffic.wait()
         for mode, url in self.databases.items():
             self._succeed(NEW_BINARY, "schema", "check", url, "--proxy", "--mode", mode)
         self._succeed(OLD_BINARY, "backup", str(self._home / "backup"))
@@ -61,7 +67,7 @@ class System:
             self._start_coordinator(NEW_BINARY)
             self._await_proxies()
         self.traffic.wait()
-        self._update_databases(NEW_BINARY)
+        self._update_database(NEW_BINARY, "held")
         self.traffic.wait()
 
     def replace_proxies(self, *flags: str) -> None:
@@ -107,10 +113,10 @@ class System:
 
         until("all transactions to end", has_ended)
 
-    def _update_databases(self, binary: str) -> None:
-        for url in self.databases.values():
-            self._succeed(binary, "schema", "create", url)
-        self._succeed(binary, "schema", "capture", self.databases["at"])
+    def _update_database(self, binary: str, mode: str) -> None:
+        self._succeed(binary, "schema", "create", self.databases[mode])
+        if mode == "at":
+            self._succeed(binary, "schema", "capture", self.databases[mode])
 
     def _start_coordinator(self, binary: str) -> None:
         command = [binary, "serve", *self._settings]
