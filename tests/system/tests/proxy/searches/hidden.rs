@@ -2,11 +2,13 @@
 
 use accede_proto::{Xid, v1::Status};
 use accede_rm_agent::is_retryable;
+use accede_test_servers::postgres::Postgres;
 use anyhow::Result;
+use tempfile::TempDir;
 
 use super::{
     BALANCE, SPEND, TABLES, pairs,
-    shop::{Server, Shop, Step, Style, step, steps},
+    shop::{Database, Server, Shop, Step, Style, step, steps},
     undecided,
 };
 
@@ -53,7 +55,14 @@ pub(super) async fn query_that_writes_unseen_does_not_commit_as_a_read(
         }
     };
     let tables = format!("{TABLES}; {definitions}; CREATE VIEW recorded AS SELECT record() AS id");
-    let shop = Shop::new(server, &tables).await?;
+    // Only a superuser may install postgres_fdw.
+    let own_server = matches!(server, Server::Xa)
+        .then(|| Postgres::start_unmanaged("-c max_prepared_transactions=5"));
+    let database = match &own_server {
+        Some(own) => Database::at(own.url("postgres"), TempDir::new()?, &tables).await?,
+        None => Database::new(server, &tables).await?,
+    };
+    let shop = Shop::on(server, database).await?;
     let (xid, query) = (shop.begin().await?, [step("SELECT id FROM recorded", &[])]);
     let result = shop.routes[0]
         .run(Some(xid), Style::ALL[0], steps(&query))

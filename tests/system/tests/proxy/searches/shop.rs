@@ -262,6 +262,10 @@ impl Database {
             Server::MariaDb | Server::MariaDbXa => mariadb::database().await,
             Server::Sqlite => format!("sqlite://{}/shop.db?mode=rwc", folder.path().display()),
         };
+        Self::at(url, folder, tables).await
+    }
+
+    pub(super) async fn at(url: String, folder: TempDir, tables: &str) -> Result<Self> {
         let direct = Route::wire(&url)?;
         match &direct {
             Route::SqliteFile(pool) => {
@@ -300,10 +304,11 @@ impl std::ops::Deref for Shop {
 
 impl Shop {
     pub(super) async fn new(server: Server, tables: &str) -> Result<Self> {
-        let (processes, database) = (
-            Processes::start().await?,
-            Database::new(server, tables).await?,
-        );
+        Self::on(server, Database::new(server, tables).await?).await
+    }
+
+    pub(super) async fn on(server: Server, database: Database) -> Result<Self> {
+        let processes = Processes::start().await?;
         schema::create(&database.url).await?;
         if let Server::Postgres = server {
             schema::capture(&database.url, &[]).await?;
