@@ -11,6 +11,8 @@ use super::memory::Memory;
 use super::{LogEntry, Mark, Vote};
 use crate::error::OpenError;
 
+const BLANK_PAGE: &[u8] = &[0; 4096];
+
 /// The result of scanning a segment.
 #[derive(Debug)]
 pub(crate) struct Scan {
@@ -126,7 +128,11 @@ pub(crate) fn last_batch(content: &[u8], from: usize, salt: Salt) -> Option<(u32
     let checksums = PrefixChecksums::new(content);
     let mut found = None;
     let mut offset = from.next_multiple_of(ALIGN);
-    while offset < content.len() {
+    // A segment is preallocated, so most of it may be zeros, in which no record starts.
+    let is_blank = |page: &&[u8]| *page == BLANK_PAGE;
+    let blank_pages = content.rchunks(BLANK_PAGE.len()).take_while(is_blank);
+    let end = content.len() - blank_pages.count() * BLANK_PAGE.len();
+    while offset < end {
         if !checksums.is_record(offset, salt) {
             offset += ALIGN;
             continue;
