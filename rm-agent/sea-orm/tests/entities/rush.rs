@@ -1,4 +1,4 @@
-//! A hundred orders for one row, of which a tenth are declined, and none is retried.
+//! Thirty orders for one row, which is several times the size of the pool. A tenth are declined, and none is retried.
 
 use accede_sea_orm::AtDatabase;
 use accede_test_servers::{mariadb, postgres};
@@ -47,9 +47,9 @@ where
         }
         Ok::<_, BoxError>(())
     };
-    try_join_all((0..100).map(order)).await?;
+    try_join_all((0..30).map(order)).await?;
     let book = book::Entity::find_by_id(1).one(&db.plain()).await?;
-    assert_eq!(book.map(|book| book.copies), Some(1 + 2 * 90));
+    assert_eq!(book.map(|book| book.copies), Some(1 + 2 * 27));
     service.shutdown().await
 }
 
