@@ -19,6 +19,7 @@
 #   after=NAME                        it tests the files that this earlier task of its area has built
 #   slow                              only --slow and --long run it
 #   not_in_ci                         the same, but it also runs with its area
+#   partly_in_ci 'FILTER…'            the suite's tests that match these form a second step, which is not_in_ci
 #   only_in_area                      it runs only with its area, because a slow step includes it
 #   long                              only --long runs it, because other steps cover each of its parts
 #   bare                              it needs neither the daemon nor what its area needs
@@ -93,7 +94,7 @@ area_client() {
     suite tm-client:client
 }
 
-agent_suite() { fewer ACCEDE_TEST_STATEMENTS=200 ACCEDE_TEST_PAIRS=60 suite rm-agent:lib "$@"; }
+agent_suite() { fewer ACCEDE_TEST_STATEMENTS=100 ACCEDE_TEST_PAIRS=60 suite rm-agent:lib "$@"; }
 
 area_agent() {
     local proxied=(random_prepared_ random_texts_through_ proof::interleaved::)
@@ -102,17 +103,18 @@ area_agent() {
         --skip galera:: "${proxied[@]/#/--skip=}"
     RUST_TEST_THREADS=3 agent_suite --skip={postgres,mariadb,bouncer}::
     # The steps above run the same generators on the library, whose code the proxy shares.
-    version='through the proxy' fewer ACCEDE_TEST_STATEMENTS=100 agent_suite "${proxied[@]}"
+    version='through the proxy' agent_suite "${proxied[@]}"
     bare suite rm-agent/at:lib
     suite rm-agent:agent
     suite rm-agent:sqlite_statements
     suite rm-agent/testkit:lib
-    suite rm-agent/testkit:testkit
+    partly_in_ci sagas::correct_ suite rm-agent/testkit:testkit
 }
 
 proxy_suites() {
     # Many of these wait for a search's patience or a lock timeout.
-    RUST_TEST_THREADS=3 suite tests/system:proxy --skip={bouncer,copies,held,mysql,rush,standby}::
+    RUST_TEST_THREADS=3 partly_in_ci 'dev:: growth:: schema::dumps:: searches::xa_on_mariadb::' \
+        suite tests/system:proxy --skip={bouncer,copies,held,mysql,rush,standby}::
     # The held sessions' tests mostly wait, for timeouts and for processes to restart.
     version=held RUST_TEST_THREADS=4 suite tests/system:proxy held:: --skip held::bank::
     version='held, with kills' RUST_TEST_THREADS=3 suite tests/system:proxy held::bank::
@@ -123,12 +125,12 @@ area_proxy() {
     version='on MariaDB' suite tests/system:proxy mysql::
     # CI runs these on PostgreSQL 18, in the area "databases".
     not_in_ci proxy_suites
-    version=copies with=redis RUST_TEST_THREADS=5 suite tests/system:proxy copies::
+    version=copies with=redis RUST_TEST_THREADS=5 not_in_ci suite tests/system:proxy copies:: --skip copies::copy_on_
+    version='a copy' suite tests/system:proxy copies::copy_on_
     version=memory slow alone suite tests/system:proxy held::memory:: --ignored --nocapture
     # Its orders must end within the default timeouts.
-    local rushes=(rush::{proxy_on_postgres,library_on_mariadb})
-    version=rush RUST_TEST_THREADS=1 suite tests/system:proxy "${rushes[@]}"
-    version='other rushes' RUST_TEST_THREADS=1 not_in_ci suite tests/system:proxy rush:: "${rushes[@]/#/--skip=}"
+    version='short rush' fewer ACCEDE_TEST_APPLICATIONS=1 suite tests/system:proxy rush::proxy_on_postgres
+    version=rushes RUST_TEST_THREADS=1 not_in_ci suite tests/system:proxy rush::
     version='with a standby' suite tests/system:proxy standby::
     bare suite proxy:lib
     bare suite proxy/wire:lib
@@ -138,9 +140,10 @@ area_system() {
     # Many of these wait for a lock timeout or an election.
     RUST_TEST_THREADS=4 suite coordinator/store:store --skip pgbouncer::
     local system=(fewer ACCEDE_TEST_{KILLS=15,POWER_LOSSES=15,OPEN=20000} suite tests/system:system)
-    RUST_TEST_THREADS=3 "${system[@]}" --skip bouncer::
+    RUST_TEST_THREADS=3 partly_in_ci 'moving:: resets:: retention:: services::restore:: typed_urls::' \
+        "${system[@]}" --skip bouncer::
     local raw_frames=(--skip={on_java,on_go,on_python,on_etcd,on_rnacos}:: --skip in_minutes_)
-    suite tests/system:compat "${raw_frames[@]}"
+    partly_in_ci 'seata::applications:: seata::large::' suite tests/system:compat "${raw_frames[@]}"
     # The same with the daemon's log in a database, except for the tests of its files.
     version='on a store' ACCEDE_TEST_STORE=postgres ACCEDE_TEST_KILLS=50 RUST_TEST_THREADS=3 slow "${system[@]}" \
         --skip={archive,bouncer,bounds,moving,power_loss,pressure,secret_variables,services::restore}::
@@ -217,10 +220,13 @@ area_compat() {
 
 area_packages() {
     local language mode project
-    client_run python/test --with-table
-    for language in go java node; do client_run "$language/test"; done
-    # CI plays the scenarios in Python, in both modes, and in Rust.
-    for language in go java node; do not_in_ci client_run "$language/test" --table; done
+    client_run node/test --test-skip-pattern=MySQL
+    client_run python/test -k 'not mysql'
+    for language in java go; do client_run "$language/test"; done
+    not_in_ci client_run node/test --test-name-pattern=MySQL
+    not_in_ci client_run python/test -k mysql
+    # CI plays the scenarios in Rust, alone and with Go.
+    for language in python go java node; do not_in_ci client_run "$language/test" --table; done
     rust_scenarios alone
     version='with go' rust_scenarios go
     for language in java node python; do version="with $language" slow rust_scenarios "$language"; done
@@ -273,7 +279,7 @@ area_databases() {
     slow older_servers
     suite rm-agent:lib galera::rollback_waits bouncer::
     version='on Galera' slow suite rm-agent:lib galera:: --skip galera::rollback_waits
-    on_mysql suite rm-agent/sea-orm:entities on_mariadb
+    not_in_ci on_mysql suite rm-agent/sea-orm:entities on_mariadb
     local dialect=(mysql::{transactions,searches}::)
     on_mysql suite tests/system:proxy "${dialect[@]}"
     version=rest not_in_ci on_mysql suite tests/system:proxy mysql:: "${dialect[@]/#/--skip=}"

@@ -21,6 +21,15 @@ long() { tier=long "$@"; }
 
 not_in_ci() { tier=not_in_ci "$@"; }
 
+# partly_in_ci 'FILTER…' STEP…: the step's own arguments may skip tests, but not select any.
+partly_in_ci() {
+    local rest tier_of_rest=$tier
+    read -ra rest <<<"$1"
+    "${@:2}" "${rest[@]/#/--skip=}"
+    if [ "$tier" = usual ]; then tier_of_rest=not_in_ci; fi
+    tier=$tier_of_rest version=rest "${@:2}" "${rest[@]}"
+}
+
 only_in_area() { tier=only_in_area "$@"; }
 
 fewer() {

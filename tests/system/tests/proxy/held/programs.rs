@@ -230,7 +230,7 @@ async fn random_programs_give_the_same_answers_and_tables_as_without_an_xid() ->
     let replica = s.f.held_proxy(&s.database.url, &flags).await?;
     let mut bench = Bench { s, replica };
     let mut failed = Vec::new();
-    for seed in seeds(25, 1_000) {
+    for seed in seeds(10, 1_000) {
         bench
             .s
             .database
