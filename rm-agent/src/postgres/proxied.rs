@@ -288,10 +288,14 @@ impl Proxied {
     /// snapshot.
     #[must_use]
     pub fn join_without_capture(&self, from: Option<Scope>, to: Scope) -> Vec<Request> {
+        let (earlier, remedy) = match (from, to) {
+            (Some(Scope::Local), Scope::Plain) => ("a mark that it has lost", "the job or local"),
+            _ => ("another XID, or none", "the global one"),
+        };
         let refuse_written = format!(
             "DO $$ BEGIN IF {HAS_WRITTEN} THEN RAISE feature_not_supported USING
-               MESSAGE = 'accede: this local transaction has written or locked rows under another XID, or none',
-               HINT = 'Begin and commit the local transaction inside the global one.';
+               MESSAGE = 'accede: this local transaction has written or locked rows under {earlier}',
+               HINT = 'Begin and commit the local transaction inside {remedy}.';
              END IF; END $$"
         );
         // A role may set `accede.xid` to `required` to forbid writes outside global transactions.

@@ -125,6 +125,10 @@ BEGIN
     -- A plain transaction may become a local one at any time, since neither is undone.
     IF is_late AND (earlier, xid) IS DISTINCT FROM (NULL, 'local') AND pg_current_xact_id_if_assigned() IS NOT NULL THEN
       IF EXISTS (SELECT FROM accede_capture.written() WHERE kind NOT IN ('kept', 'locked')) THEN
+        IF earlier = 'local' AND xid IS NULL THEN
+          RAISE feature_not_supported USING MESSAGE = 'accede: this local transaction has written under a mark that '
+            'it has lost; begin and commit it inside the job or local';
+        END IF;
         RAISE feature_not_supported USING
           MESSAGE = format('accede: this local transaction has written %s, so it cannot continue %s; '
             'begin and commit it inside the global transaction',

@@ -6,7 +6,7 @@ use anyhow::Result;
 
 use crate::{
     client::Client,
-    fixture::{Fixture, Proxy, TAKE},
+    fixture::{ALLOW_UNMARKED, Fixture, Proxy, TAKE},
 };
 
 pub(crate) async fn refuses_only_lost_writes(f: &Fixture, proxy: &Proxy) -> Result<()> {
@@ -241,9 +241,7 @@ async fn pool_that_requires_an_xid_destroys_no_rows_during_the_adoption() -> Res
     let f = Fixture::new().await?;
     let before = f.rows().await?;
     for mode in ["at", "xa", "held"] {
-        let proxy = f
-            .proxy(&["--mode", mode, "--require-transaction=false"])
-            .await?;
+        let proxy = f.proxy(&["--mode", mode, ALLOW_UNMARKED]).await?;
         let required = "-c accede.xid=required";
         let mut client = Client::connect(proxy.port, &proxy.database, required).await?;
         for statement in ["TRUNCATE stock", TAKE] {
@@ -255,6 +253,30 @@ async fn pool_that_requires_an_xid_destroys_no_rows_during_the_adoption() -> Res
         assert_eq!(f.rows().await?, before, "{mode}");
         // Only AT needs the capture.
         schema::remove_capture(&f.url).await?;
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn local_transaction_that_loses_its_mark_goes_on_only_during_the_adoption() -> Result<()> {
+    let f = Fixture::new().await?;
+    let begin = ["SET accede.xid = 'local'", "BEGIN", TAKE];
+    let rest = ["SET accede.xid = ''", TAKE, "COMMIT"];
+    for mode in ["at", "xa", "held"] {
+        let before = f.count().await?;
+        let proxy = f.proxy(&["--mode", mode]).await?;
+        let mut client = proxy.client().await?;
+        client.ok(&begin).await?;
+        assert!(client.ok(&rest).await.is_err(), "{mode}");
+        let error = client.error.to_lowercase();
+        assert!(error.contains("mark"), "{mode}: {error}");
+        client.ok(&["ROLLBACK"]).await?;
+
+        let proxy = f.proxy(&["--mode", mode, ALLOW_UNMARKED]).await?;
+        let mut client = proxy.client().await?;
+        client.ok(&begin).await?;
+        client.ok(&rest).await?;
+        assert_eq!(f.count().await?, before - 2, "{mode}");
     }
     Ok(())
 }
