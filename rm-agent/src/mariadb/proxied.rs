@@ -7,6 +7,7 @@ mod extent;
 mod ordinary;
 mod outbox;
 mod parameter;
+mod planning;
 mod reads;
 mod searches;
 mod settings;
@@ -15,22 +16,23 @@ mod turns;
 use std::{path::Path, sync::Arc};
 
 use accede_proto::Xid;
-use futures_util::{TryStreamExt as _, future::BoxFuture};
+use futures_util::TryStreamExt as _;
 use sqlx::{
-    ConnectOptions as _, Connection as _, MySqlConnection,
+    ConnectOptions as _, Connection as _,
     mysql::{MySqlConnectOptions, MySqlPoolOptions, MySqlSslMode},
 };
 
-pub(super) use self::extent::Extent;
+pub(super) use self::{
+    extent::Extent,
+    planning::{plan, with_catalog},
+};
 pub use self::{
-    extent::ROLLBACK, parameter::Parameter, reads::count_undos, searches::written_by_functions,
+    extent::ROLLBACK, parameter::Parameter, planning::forget_tables, reads::count_undos,
+    searches::written_by_functions,
 };
 pub use super::ordinary::statement::Ordinary;
 use super::{
-    AtConnection, AtPool, Statement, Step,
-    connection::PooledConnection,
-    plan::{Plan, Planner},
-    session,
+    AtConnection, AtPool, Statement, Step, connection::PooledConnection, plan::Plan, session,
 };
 use crate::{
     at::{mysql::quote, savepoint::SavepointCommand},
@@ -54,9 +56,6 @@ use crate::{
 /// How many of the agent's statements stay prepared in one session. The server's
 /// `max_prepared_stmt_count` is shared by all sessions.
 const PREPARED_STATEMENTS: usize = 32;
-
-/// The length from which a text is planned on another thread, so that other clients do not wait.
-const LONG_TEXT_BYTES: usize = 64 << 10;
 
 /// A statement of the client, and the state of its session.
 #[derive(Clone, Copy, Debug)]
@@ -439,67 +438,4 @@ async fn run_statement(
         Some(insert) => insert.run(open).await,
         None => open.start(statement).await?.try_collect().await,
     }
-}
-
-/// Plans a client's statement. A text with its values in it seldom comes again, so only the plans of
-/// prepared statements are cached.
-pub(super) async fn plan(
-    pool: &AtPool,
-    sql: &str,
-    is_prepared: bool,
-) -> Result<Arc<Plan>, sqlx::Error> {
-    if let Some(plan) = is_prepared
-        .then(|| pool.planner().cached_plan(sql))
-        .flatten()
-    {
-        return Ok(plan);
-    }
-    with_catalog(pool, sql, move |planner, sql, connection| {
-        Box::pin(async move {
-            if is_prepared {
-                planner.plan(&sql, connection).await
-            } else {
-                Ok(planner.plan_once(&sql, connection).await?.0)
-            }
-        })
-    })
-    .await
-}
-
-/// Analyzes a client's text. The catalog is read on one of the agent's own connections, so that the
-/// client needs no privilege for it, and its session does not change.
-pub(super) async fn with_catalog<T: Send + 'static>(
-    pool: &AtPool,
-    sql: &str,
-    analyze: impl Fn(Arc<Planner>, Arc<str>, &mut MySqlConnection) -> BoxFuture<'_, Result<T, Error>>
-    + Send
-    + Sync
-    + 'static,
-) -> Result<T, sqlx::Error> {
-    let (pool, sql) = (pool.clone(), Arc::<str>::from(sql));
-    let is_long = sql.len() >= LONG_TEXT_BYTES;
-    let planning = async move {
-        let mut own = pool.acquire_connection().await?;
-        let result = own.first(pool.sqlx_pool(), |connection, _| {
-            let analysis = analyze(Arc::clone(pool.planner()), Arc::clone(&sql), connection);
-            Box::pin(async move { Ok(analysis.await?) })
-        });
-        let result = result.await;
-        let error = result.as_ref().err();
-        if error.is_none_or(|e| Error::from_sqlx(e).is_some()) && !own.is_closed() {
-            own.clean();
-        }
-        result
-    };
-    if !is_long {
-        return planning.await;
-    }
-    let runtime = tokio::runtime::Handle::current();
-    let planned = tokio::task::spawn_blocking(move || runtime.block_on(planning));
-    planned.await.unwrap_or(Err(sqlx::Error::WorkerCrashed))
-}
-
-/// Clears the cached metadata, after a client may have changed a table.
-pub fn forget_tables(pool: &AtPool) {
-    pool.planner().forget();
 }

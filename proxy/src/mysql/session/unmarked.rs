@@ -4,7 +4,10 @@ use accede_proxy_wire::{mysql::Error, postgres::guard};
 use accede_rm_agent::proxied::mysql::{normalize, written_by_functions};
 
 use super::{Session, statement::Request};
-use crate::mysql::{Served, failure::Failure};
+use crate::{
+    long_text::reading,
+    mysql::{Served, failure::Failure},
+};
 
 impl Session<'_> {
     /// Counts a write, and refuses it unless the proxy lets such writes through.
@@ -30,11 +33,12 @@ impl Session<'_> {
                 database.and_then(|name| databases.attached(&name))
             }
         };
-        let sql = normalize(&request.sql, self.ansi_quotes.unwrap_or_default());
-        let (Some(pool), Ok(sql)) = (pool, sql) else {
+        let Some(pool) = pool else {
             return Ok(());
         };
-        let Some(table) = written_by_functions(&pool, &sql, request.id.is_some()).await else {
+        let (sql, ansi_quotes) = (&request.sql, self.ansi_quotes.unwrap_or_default());
+        let read = || reading(sql, || Some(normalize(sql, ansi_quotes).ok()?.into_owned()));
+        let Some(table) = written_by_functions(&pool, read, request.id.is_some()).await else {
             return Ok(());
         };
         // In another database, the names stand for other functions.

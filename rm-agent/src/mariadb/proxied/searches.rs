@@ -36,12 +36,16 @@ fn text(sql: &str, is_prepared: bool) -> Text<'_> {
 }
 
 /// A table that a query's functions write, as far as their definitions show.
-pub async fn written_by_functions(pool: &AtPool, sql: &str, is_prepared: bool) -> Option<String> {
+pub async fn written_by_functions(
+    pool: &AtPool,
+    read_query: impl FnOnce() -> Option<String>,
+    is_prepared: bool,
+) -> Option<String> {
     // Most databases have none, and their queries need not be read.
     if !pool.has_functions().await {
         return None;
     }
-    let plan = pool.search_plan(text(sql, is_prepared)).await;
+    let plan = pool.search_plan(text(&read_query()?, is_prepared)).await;
     let (table, _) = plan.hidden_writes().find(|(_, is_table)| *is_table)?;
     Some(table.to_owned())
 }
