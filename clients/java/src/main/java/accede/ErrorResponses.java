@@ -5,16 +5,18 @@ import java.util.List;
 import java.util.Map;
 import java.util.Optional;
 
-/** Recognizes a transaction's result that is an error response of Spring. By name, because a service may lack that. */
+/** Recognizes a result that is an error response of Spring or JAX-RS. By name, because a service may lack them. */
 final class ErrorResponses {
     private static final String ENTITY = "org.springframework.http.ResponseEntity";
+    private static final String JAX_RS = "jakarta.ws.rs.core.Response";
     /** Each type's method for its status. */
     private static final Map<String, String> TYPES = Map.of(ENTITY, "getStatusCode",
+            JAX_RS, "getStatus",
             "org.springframework.http.ProblemDetail", "getStatus",
             "org.springframework.web.ErrorResponse", "getStatusCode",
             "org.springframework.web.servlet.ModelAndView", "getStatus",
             "org.springframework.web.servlet.function.ServerResponse", "statusCode");
-    /** Spring's clients return the same class as its controllers, but these come only from another service. */
+    /** Clients return the same class as controllers, but these come only from another service. */
     private static final List<String> SERVER_HEADERS =
             List.of(Headers.JOINED, "date", "content-length", "transfer-encoding");
     private static final ClassValue<Optional<Class<?>>> RESPONSE_TYPE = new ClassValue<>() {
@@ -45,20 +47,31 @@ final class ErrorResponses {
                 status = getStatus.getReturnType().getMethod("value").invoke(status);
             }
             String error = status instanceof Integer code ? describe(code.intValue()) : null;
-            return error != null && type.getName().equals(ENTITY) && wasReceived(type, result) ? null : error;
+            return error != null && wasReceived(type, result) ? null : error;
         } catch (ReflectiveOperationException error) {
             throw new IllegalStateException("accede-client does not support this version of " + type.getName(), error);
         }
     }
 
-    private static boolean wasReceived(Class<?> type, Object entity) throws ReflectiveOperationException {
-        Method getHeaders = type.getMethod("getHeaders");
-        Method getFirst = getHeaders.getReturnType().getMethod("getFirst", String.class);
+    private static boolean wasReceived(Class<?> type, Object response) throws ReflectiveOperationException {
         for (String name : SERVER_HEADERS) {
-            if (getFirst.invoke(getHeaders.invoke(entity), name) != null) {
+            if (header(type, response, name) != null) {
                 return true;
             }
         }
         return false;
+    }
+
+    /** Returns null if the header is missing, or if no client returns this type. */
+    private static Object header(Class<?> type, Object response, String name) throws ReflectiveOperationException {
+        return switch (type.getName()) {
+            case JAX_RS -> type.getMethod("getHeaderString", String.class).invoke(response, name);
+            case ENTITY -> {
+                Method getHeaders = type.getMethod("getHeaders");
+                Method getFirst = getHeaders.getReturnType().getMethod("getFirst", String.class);
+                yield getFirst.invoke(getHeaders.invoke(response), name);
+            }
+            default -> null;
+        };
     }
 }
