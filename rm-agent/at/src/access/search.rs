@@ -55,6 +55,9 @@ const DUPLICATE_HANDLERS: [&str; 3] = [
     "integrity_constraint_violation",
 ];
 
+/// The same conditions, as they follow `WHEN SQLSTATE`.
+const DUPLICATE_STATES: [&str; 3] = ["'23505'", "'23P01'", "'23000'"];
+
 /// The length up to which the values of an INSERT are looked at.
 const MAX_KEPT_BYTES: usize = 64 * 1024;
 
@@ -92,7 +95,8 @@ impl Mentions {
         };
         let mut places = text.searched_places();
         // A routine that catches a duplicate key learns which rows exist.
-        if text.has_pair(&["when", "or"], &DUPLICATE_HANDLERS) || body.contains("'23505'") {
+        let names_state = DUPLICATE_STATES.iter().any(|state| body.contains(state));
+        if names_state || text.has_pair(&["when", "or"], &DUPLICATE_HANDLERS) {
             places.extend(text.writes().into_iter().map(|(place, _)| place));
         }
         let mut mentions = text.mentions(places.into_iter());

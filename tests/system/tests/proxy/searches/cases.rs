@@ -259,10 +259,18 @@ pub(super) async fn search_follows_routines_triggers_and_partitions(server: Serv
          CREATE TABLE filled (id bigint PRIMARY KEY, amount bigint);
          CREATE TRIGGER fill BEFORE INSERT ON filled FOR EACH ROW EXECUTE FUNCTION fill();
          CREATE FUNCTION claim() RETURNS bigint LANGUAGE plpgsql AS
-           'BEGIN INSERT INTO ledger VALUES (1, 1); RETURN 1; EXCEPTION WHEN unique_violation THEN RETURN 0; END'"
+           'BEGIN INSERT INTO ledger VALUES (1, 1); RETURN 1; EXCEPTION WHEN unique_violation THEN RETURN 0; END';
+         CREATE FUNCTION claim_by_state() RETURNS bigint LANGUAGE plpgsql AS
+           $$BEGIN INSERT INTO ledger VALUES (1, 1); RETURN 1; EXCEPTION WHEN SQLSTATE '23000' THEN RETURN 0; END$$"
     );
     const CHEER: &[&str] = &["UPDATE event SET mood = 'glad' WHERE id = 1"];
-    let cases: [Case; 10] = [
+    let cases: [Case; 11] = [
+        (
+            &["INSERT INTO ledger VALUES (1, 2)"],
+            "SELECT claim_by_state()",
+            &[],
+            true,
+        ),
         (
             &["INSERT INTO ledger VALUES (1, 2)"],
             "SELECT claim()",
