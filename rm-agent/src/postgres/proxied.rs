@@ -289,7 +289,9 @@ impl Proxied {
     #[must_use]
     pub fn join_without_capture(&self, from: Option<Scope>, to: Scope) -> Vec<Request> {
         let (earlier, remedy) = match (from, to) {
-            (Some(Scope::Local), Scope::Plain) => ("a mark that it has lost", "the job or local"),
+            (Some(Scope::Local), Scope::Plain) => {
+                ("a mark that has ended", "one `job` or `local` block")
+            }
             _ => ("another XID, or none", "the global one"),
         };
         let refuse_written = format!(

@@ -386,8 +386,10 @@ impl<R: Rules> Session<R> {
     /// The value of `accede.xid` under which the next statement runs.
     pub fn scope(&self) -> Scope {
         // A package stops marking code without a context once its process gets an XID, which may
-        // be in the middle of a local transaction.
-        let stays_local = self.transaction.target == Some(Scope::Local) && !self.lacks_xid();
+        // be between two writes of a local transaction.
+        let stays_local = self.transaction.target == Some(Scope::Local)
+            && self.transaction.is_more_than_reads
+            && !self.lacks_xid();
         match self.scope {
             Scope::Plain if self.transaction.is_outside || stays_local => Scope::Local,
             scope => scope,

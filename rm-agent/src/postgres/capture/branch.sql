@@ -127,7 +127,7 @@ BEGIN
       IF EXISTS (SELECT FROM accede_capture.written() WHERE kind NOT IN ('kept', 'locked')) THEN
         IF earlier = 'local' AND xid IS NULL THEN
           RAISE feature_not_supported USING MESSAGE = 'accede: this local transaction has written under a mark that '
-            'it has lost; begin and commit it inside the job or local';
+            'has ended; begin and commit it inside one `job` or `local` block';
         END IF;
         RAISE feature_not_supported USING
           MESSAGE = format('accede: this local transaction has written %s, so it cannot continue %s; '

@@ -6,7 +6,7 @@ use anyhow::Result;
 
 use crate::{
     client::Client,
-    fixture::{ALLOW_UNMARKED, Fixture, Proxy, TAKE},
+    fixture::{ALLOW_UNMARKED, Fixture, Proxy, TAKE, until_page},
 };
 
 pub(crate) async fn refuses_only_lost_writes(f: &Fixture, proxy: &Proxy) -> Result<()> {
@@ -277,6 +277,7 @@ async fn local_transaction_that_loses_its_mark_goes_on_only_during_the_adoption(
         client.ok(&begin).await?;
         client.ok(&rest).await?;
         assert_eq!(f.count().await?, before - 2, "{mode}");
+        until_page(&proxy.process, "metrics", "unmarked_writes_total 1\n").await?;
     }
     Ok(())
 }

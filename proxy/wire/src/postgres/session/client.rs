@@ -204,11 +204,6 @@ impl<R: Rules> Session<R> {
         };
         self.has_sent_write |= statement.is_write();
         let runs = matches!(tag, QUERY | EXECUTE | FUNCTION_CALL);
-        let writes_rows =
-            matches!(statement, Statement::Write | Statement::Search(_)) && statement.is_write();
-        if runs && writes_rows && self.scope() == Scope::Plain {
-            self.rules.note_unmarked_write();
-        }
         match &statement {
             // Preparing a statement takes table locks, which the proxy would later mistake for
             // writes made without the XID. So set the XID on the server before the Parse.
@@ -290,6 +285,12 @@ impl<R: Rules> Session<R> {
             }
             Statement::Deallocate(None) => self.prepared.clear(),
             _ => {}
+        }
+        // Not earlier, because a statement that has to wait is inspected again.
+        let writes_rows =
+            matches!(statement, Statement::Write | Statement::Search(_)) && statement.is_write();
+        if runs && writes_rows && self.scope == Scope::Plain && !self.transaction.is_outside {
+            self.rules.note_unmarked_write();
         }
         self.send_answered_begin(tag);
         self.review.has_run |= runs && statement != Statement::Begin;
