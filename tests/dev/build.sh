@@ -2,7 +2,8 @@
 # The debug build that the demo, the tests and the quick package share. Sourced by ./dev.
 
 # With tests/features among the selected packages, each crate has the same features, whatever else is selected.
-shared_build=(--locked --config 'build.rustc-wrapper="tests/dev/rustc-wrapper"' --package accede-features)
+shared_build=(--locked --config 'build.rustc-wrapper="tests/dev/rustc-wrapper"' --config tests/dev/optimized.toml
+    --package accede-features)
 workspace=("${shared_build[@]}" --workspace)
 # The brokers' clients take minutes to compile, and Kafka's needs a C++ compiler, so only their own tests get them.
 all_brokers=(--features 'accede-brokers/all,accede-brokers/kafka-tls')
