@@ -1,4 +1,4 @@
-//! Thirty orders for one row, which is several times the size of the pool. A tenth are declined, and none is retried.
+//! Thirty orders for one row share a pool of eight connections. A tenth are declined, and none is retried.
 
 use accede_sea_orm::AtDatabase;
 use accede_test_servers::{mariadb, postgres};
