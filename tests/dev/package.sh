@@ -41,7 +41,7 @@ build_release() {
         toolchain=(zig "cross-${triple%%-*}")
         emulator=(--emulator "qemu-${triple%%-*}")
     fi
-    say 'A release build takes about half an hour on two cores. To try Accede, ./dev package --quick is enough.'
+    say 'A release build takes 30 to 60 minutes on two cores. To try Accede, ./dev package --quick is enough.'
     # Whatever can fail early comes before the long build.
     need python jq librdkafka perl cargo-deb "${toolchain[@]}"
     pack_crates
